@@ -17,7 +17,7 @@ class StateReport(NamedTuple):
     """A member's samples. `is_copy` says that they come from an unconfirmed snapshot."""
 
     samples: Sequence[Sample]
-    is_copy: bool = False
+    is_copy: bool
 
     def repeating(self, earlier: Sequence[Sample]) -> StateReport:
         """Return the report with earlier samples. If it is full, they replace its oldest ones."""

@@ -24,5 +24,5 @@ class Standing(NamedTuple):
     """Whether the member's state differs from a peer's, and may be the wrong one."""
     outvoted_index: int
     """The highest Raft index at which a peer was outvoted, or 0."""
-    lacks_early_commits: bool = False
+    lacks_early_commits: bool
     """Whether a follower may have acknowledged writes that this leader has not applied."""

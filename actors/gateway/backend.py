@@ -50,14 +50,15 @@ class GatewayBackend:
         self._bulk = resources.bulk
         self._status = resources.status
         self._defragments = resources.defragments
-        self.scans = Scans(reader, self.header, slice_scheduler(self, reader), resources.memory)
+        self.scans = Scans(
+            reader, self.header, slice_scheduler(self, reader), resources.memory, resources.gate
+        )
         self._deferred = DeferredResponses(
             reader, self.scans, resources.memory, resources.shared, actor.later
         )
         local.proposals.deliver_deferred = self._deliver_deferred
         raft_log = Path(actor.context.config.wal_dir or resources.directory.with_name("wal"))
-        self.backups = Backups(resources.directory, raft_log, actor.loop, actor.log)
-        self.scans.gate = self.backups.gate = resources.gate
+        self.backups = Backups(resources.directory, raft_log, actor.loop, actor.log, resources.gate)
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []

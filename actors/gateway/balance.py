@@ -56,7 +56,7 @@ class Balance:
     """
 
     def __init__(
-        self, shm: SharedTable, name: str, standbys: Collection[str] = (), *, shares: bool = False
+        self, shm: SharedTable, name: str, standbys: Collection[str], *, shares: bool
     ) -> None:
         """`name` is this gateway's name, and `standbys` names the member's spare gateways.
 

@@ -52,9 +52,7 @@ class EgressGate:
     A waiter that answers a client and is not a Call names its outlet in the attribute `outlet`.
     """
 
-    def __init__(
-        self, trust: Callable[[], Trust] = lambda: Trust.UNCONTESTED, hold_seconds: float = 0.0
-    ) -> None:
+    def __init__(self, trust: Callable[[], Trust], hold_seconds: float) -> None:
         self._read_trust = trust
         self._hold_seconds = hold_seconds
         self._held: list[_Held] = []

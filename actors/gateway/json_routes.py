@@ -63,11 +63,11 @@ class JsonRoutes:
         message_bytes_max: int,
         max_txn_ops: int,
         is_held: Callable[[], bool],
-        has_users: Callable[[], bool] = bool,
-        end_lag: Callable[[Callable[[], None]], bool] = lambda done: False,
-        backlog: Backlog | None = None,
+        has_users: Callable[[], bool],
+        end_lag: Callable[[Callable[[], None]], bool],
+        backlog: Backlog,
         *,
-        key_browser_cert_auth: bool = False,
+        key_browser_cert_auth: bool,
     ) -> None:
         """While `is_held()` returns True, requests are queued until `release` is called.
 

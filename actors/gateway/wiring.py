@@ -157,7 +157,6 @@ def wire(resources: Resources, reader: Reader) -> Components:
         refresh_metrics=refresh_metrics,
     )
     endpoints = _http_endpoints(resources, components, passwords)
-    endpoints.add_key_routes = partial(_add_key_routes, resources)
     if config.enable_v2:
         _add_v2(resources, components, endpoints)
     if audit is not None:
@@ -323,6 +322,7 @@ def _http_endpoints(
         access=DebugAccess(
             config, resources.guard, passwords, backend.reader, backend.local.read, actor.loop
         ),
+        add_key_routes=partial(_add_key_routes, resources),
     )
 
 
@@ -330,8 +330,7 @@ def _add_key_routes(resources: Resources, routes: HttpRoutes, on_metrics_url: bo
     from trouped.actors.gateway.http.debug_keys import KeyRoutes
 
     actor = resources.actor
-    keys = KeyRoutes(actor.context.run_dir, resources.directory, actor.loop)
-    keys.gate = resources.gate
+    keys = KeyRoutes(actor.context.run_dir, resources.directory, actor.loop, resources.gate)
     keys.add_to(routes, on_metrics_url=on_metrics_url)
 
 
@@ -343,10 +342,16 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
     stats = V2Stats(actor.shm, actor.context.member_name, backend.reader, status)
     unguarded = actor.context.config.unsafe_v2_without_users
     routes = V2Routes(
-        backend, backend.reader, status, stats, actor.count, resources.memory, unguarded=unguarded
+        backend,
+        backend.reader,
+        status,
+        stats,
+        actor.count,
+        resources.memory,
+        resources.gate,
+        unguarded=unguarded,
     )
     components.calls.v2_requests = routes.key_requests
-    routes.egress_gate = resources.gate
     subscription = components.subscription
     subscription.v2 = routes
     routes.watches.on_first_watch = partial(actor.loop.call_soon, subscription.subscribe_if_needed)

@@ -205,12 +205,12 @@ class MemberCollector:
         shm: SharedTable,
         status: SharedMemberStatus,
         call_counts: Totals,
-        memory: Callable[[str], int] = lambda actor: -1,
+        memory: Callable[[str], int],
         *,
-        keys: Callable[[], int] = lambda: 0,
-        findings: Callable[[], Iterable[Metric]] = tuple,
-        gates: Mapping[str, bool] | None = None,
-        extensive: bool = False,
+        keys: Callable[[], int],
+        findings: Callable[[], Iterable[Metric]],
+        gates: Mapping[str, bool],
+        extensive: bool,
     ) -> None:
         """Take the sources of the values that are not plain counters.
 
@@ -225,7 +225,7 @@ class MemberCollector:
         self._call_counts = call_counts
         self._keys = keys
         self._findings = findings
-        self._gates = gates or {}
+        self._gates = gates
         self._extensive = extensive
         self._gateway_names = [name for name in shm.names if name.startswith("gateway-")]
 

@@ -37,10 +37,8 @@ class ActorMemory:
     At most one background thread at a time refreshes the cache.
     """
 
-    def __init__(
-        self, shm: SharedTable, loop: Loop, extra: Callable[[], None] | None = None
-    ) -> None:
-        """`extra` is an optional slow measurement to run on the background thread.
+    def __init__(self, shm: SharedTable, loop: Loop, extra: Callable[[], None]) -> None:
+        """`extra` is a further slow measurement to run on the background thread.
 
         A scrape triggers it at most once every EXTRA_INTERVAL_SECONDS.
         """
@@ -72,10 +70,7 @@ class ActorMemory:
 
     @property
     def _is_extra_due(self) -> bool:
-        return (
-            self._extra_measurement is not None
-            and env.monotonic() - self._extra_measured_at >= EXTRA_INTERVAL_SECONDS
-        )
+        return env.monotonic() - self._extra_measured_at >= EXTRA_INTERVAL_SECONDS
 
     @property
     def _is_fresh(self) -> bool:
@@ -106,9 +101,8 @@ class ActorMemory:
         if not self._is_fresh:
             pids = {name: self._pid(name) for name in self._names}
             read = {name: (pid, pss_bytes(pid)) for name, pid in pids.items()}
-        if self._extra_measurement is not None:
-            self._extra_measurement()
-            self._extra_measured_at = env.monotonic()
+        self._extra_measurement()
+        self._extra_measured_at = env.monotonic()
         try:
             self._loop.call_soon_threadsafe(lambda: self._finish(read))
         except RuntimeError:  # the loop is closed, so no scrape is waiting

@@ -165,7 +165,6 @@ class RaftNode(Actor):
             self._tick_length,
             self._election_timeout,
         )
-        self._receiver.takes_report = exchange.receive
         self._condition = Condition(self, self._raft, self._tick_length)
         self._mover = Mover(self, self._node, self._condition, exchange, self._moves.append)
         self._elections.alone(recovered.stored.conf_state.voters)
@@ -203,6 +202,7 @@ class RaftNode(Actor):
             reads=self._reads,
             replicator=self._replicator,
             reject_log=self._reject_log,
+            takes_report=lambda sender, payload: self._exchange.receive(sender, payload),
         )
         identity = self._cluster_id, self._id
         self._sender = PeerSender(self, node, identity, self._receiver, self._origins)

@@ -44,7 +44,9 @@ class PeerReceiver:
         reads: PendingReads,
         replicator: Replicator,
         reject_log: RejectLog,
+        takes_report: Callable[[int, bytes], bool],
     ) -> None:
+        """`takes_report` handles a payload for leader placement, and returns whether it was one."""
         self._context = actor.context
         self._node = node
         self._own_id = node.raft.id
@@ -54,8 +56,7 @@ class PeerReceiver:
         self._reads = reads
         self._replicator = replicator
         self._reject_log = reject_log
-        self.takes_report: Callable[[int, bytes], bool] = lambda sender, payload: False
-        """Handles a payload for leader placement, and returns whether it was one."""
+        self._takes_report = takes_report
         self.refuses_entries = False
         """Set while this member has no memory for more entries."""
         self.refuses_catch_up = False
@@ -70,7 +71,7 @@ class PeerReceiver:
         for payload in payloads:
             if message := read_peer(sender, self._own_id, payload):
                 self._observed(self._receive, sender, message, payload)
-            elif not self.takes_report(sender, payload):
+            elif not self._takes_report(sender, payload):
                 self._reject_log.note(sender, INVALID)
 
     def relayed(self, batch: PeerReceived) -> None:
@@ -80,7 +81,7 @@ class PeerReceiver:
         for sender, payload in zip(batch.senders, batch.payloads, strict=True):
             if message := read_peer(sender, self._own_id, payload):
                 self._receive(sender, message, payload)
-            elif not self.takes_report(sender, payload):
+            elif not self._takes_report(sender, payload):
                 self._reject_log.note(sender, INVALID)
 
     def _receive(self, sender: int, message: PeerMessage, payload: bytes) -> None:

@@ -64,9 +64,9 @@ class Recovered:
     cluster_id: int
     wal: Wal
     stored: StoredState
-    is_first: bool = False
+    is_first: bool
     """Whether this member has seen no election yet, so that this may be its first start."""
-    origin: Origin = UNKNOWN
+    origin: Origin
 
 
 def recover(

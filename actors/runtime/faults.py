@@ -153,7 +153,7 @@ class ActorFaults:
     """Accepts fault requests for one actor and tracks its active faults."""
 
     def __init__(
-        self, actor: FaultTarget, name: str, ledger: Ledger | None, contract: Contract | None = None
+        self, actor: FaultTarget, name: str, ledger: Ledger | None, contract: Contract
     ) -> None:
         """Without a ledger, every request is refused."""
         self._actor = actor
@@ -161,7 +161,7 @@ class ActorFaults:
         self._ledger = ledger
         self._hogs: dict[Entry, Event] = {}  # setting the event frees the memory
         self._rules: dict[Entry, Rule] = {}
-        self._contract = contract or Contract()
+        self._contract = contract
         self._in_handlers = HandlerFaults(actor.observer)
         self._verbs: dict[str, Callable[[dict[str, Any], float], dict[str, Any]]] = {
             "crash": self._crash,

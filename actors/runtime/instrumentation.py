@@ -96,7 +96,7 @@ class Observer:
         shm: SharedTable,
         name: str,
         handlers: Mapping[int, Callable[[Any], None]],
-        slots: ReadSlots = dict,
+        slots: ReadSlots,
     ) -> None:
         self._links = links
         self._handlers = handlers

@@ -185,7 +185,7 @@ class Taps:
     While no tap is open, handling a message costs only a check of the `open` attribute.
     """
 
-    def __init__(self, links: Tapped, slots: ReadSlots = dict) -> None:
+    def __init__(self, links: Tapped, slots: ReadSlots) -> None:
         self._links = links
         self._slots = slots
         self._listeners: dict[Listener, None] = {}

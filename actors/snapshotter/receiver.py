@@ -115,7 +115,7 @@ class SnapshotReceiver:
         *,
         own_id: Callable[[], int],
         applied_index: Callable[[], int],
-        leftover: Announced | None = None,
+        leftover: Announced | None,
     ) -> None:
         """Create a receiver that stores snapshot files in `directory`.
 

@@ -144,7 +144,7 @@ class SnapshotSender:
         *,
         is_reset_overdue: Callable[[], bool],
         room_bytes: Callable[[], int],
-        window_bytes: Callable[[int], int] = lambda _: 0,
+        window_bytes: Callable[[int], int],
         rate: int = RATE_BYTES_MAX,
     ) -> None:
         """Create a sender for the database in `directory`.

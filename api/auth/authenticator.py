@@ -64,7 +64,7 @@ class Authenticator:
     It reads no clock. The gateway must regularly set `now` to CLOCK_BOOTTIME, in seconds.
     """
 
-    def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:
+    def __init__(self, tokens: Tokens, *, by_certificate: bool) -> None:
         """With `by_certificate`, a call without a token is authenticated by its certificate.
 
         The certificate's Common Name is then the user name.

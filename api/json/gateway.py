@@ -50,14 +50,14 @@ class JsonGateway:
     def __init__(
         self,
         router: Mapping[bytes, Method],
-        intercept: Intercept | None,
-        identify: Identify | None = None,
+        intercept: Intercept,
+        identify: Identify,
         *,
         message_bytes_max: int,
         max_txn_ops: int,
         soon: Soon,
         later: Later,
-        backlog: Backlog | None = None,
+        backlog: Backlog,
     ) -> None:
         self._router = router
         self._intercept = intercept
@@ -66,7 +66,7 @@ class JsonGateway:
         self._parts_max = PARTS_MAX + PARTS_PER_OP * max_txn_ops
         self._soon = soon
         self._later = later
-        self._backlog = backlog or Backlog()
+        self._backlog = backlog
 
     def handle(self, request: Request, call: str = "") -> None:
         """Serve `call`, by default the request's path after /v3/ or the legacy /v3beta/."""
@@ -161,9 +161,8 @@ class JsonGateway:
             if name.startswith(_METADATA) or name in ("authorization", TRACE_HEADER.decode())
         }
         call.trace_id = fields.get(TRACE_HEADER, b"")[:TRACE_ID_BYTES_MAX]
-        if self._identify is not None:
-            call.identity = self._identify(fields)
-        status = self._intercept(call.path, fields) if self._intercept is not None else None
+        call.identity = self._identify(fields)
+        status = self._intercept(call.path, fields)
         if status is not None:
             call.fail(status)
         return None if call.closed else call

@@ -112,6 +112,7 @@ class WatchService:
         *,
         max_request_bytes: int,
         progress_seconds: float,
+        may_create: Callable[[], bool],
     ) -> None:
         self.backend = backend
         self.hub = hub
@@ -120,7 +121,7 @@ class WatchService:
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
         self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
         """Called with the key and range end of a watcher that lacks or loses its permission."""
-        self.may_create: Callable[[], bool] = lambda: True
+        self.may_create = may_create
         """Whether the member trusts its data enough for a new watcher."""
         self.new_stream: Callable[[WatchService, Call], WatchStream] = WatchStream
         self._progress_seconds = progress_seconds

@@ -23,7 +23,7 @@ from typing import Final
 from trouped.base.records import frozen, replaced
 from trouped.kv.cluster import Member, MemberChange, Past, voters
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
-from trouped.policy.origin.identity import UNKNOWN, Origin
+from trouped.policy.origin.identity import Origin
 from trouped.policy.reconfiguration import quorum
 
 JOIN_RELEASE: Final = 3
@@ -41,8 +41,8 @@ class Peer:
 
     responding_seconds: float | None
     silent_seconds: float
-    release: int = 0
-    applied_index: int = 0
+    release: int
+    applied_index: int
 
 
 @frozen(kw_only=True)
@@ -60,10 +60,10 @@ class LocalState:
     """Whether the member holds only the initial configuration, and has seen no election."""
     release: int
     """The lowest release of any member, as last recorded in the database."""
-    auth_enabled: bool = False
-    authenticates_peers: bool = False
-    token_digest: str = ""
-    origin: Origin = UNKNOWN
+    auth_enabled: bool
+    authenticates_peers: bool
+    token_digest: str
+    origin: Origin
 
 
 def older_release(name: str) -> Obstacle:

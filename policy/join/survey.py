@@ -81,7 +81,7 @@ class Survey:
         is_left_on: bool,
         election_seconds: float,
         now: float,
-        uses_dns: bool = False,
+        uses_dns: bool,
     ) -> None:
         self.name = survivor.name
         self.contacts: dict[str, str] = {}

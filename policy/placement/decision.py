@@ -51,11 +51,11 @@ class Follower(NamedTuple):
     """What a leader knows about another voter without its reports."""
 
     match: int
-    applied_index: int = 0
-    answers_pings: bool = True
-    can_report: bool = True
-    gets_snapshot: bool = False
-    is_being_removed: bool = False
+    applied_index: int
+    answers_pings: bool
+    can_report: bool
+    gets_snapshot: bool
+    is_being_removed: bool
 
 
 class Situation(NamedTuple):
@@ -65,10 +65,10 @@ class Situation(NamedTuple):
     committed: int
     followers: Mapping[int, Follower]
     reports: Mapping[int, Report]
-    stall: Stall | None = None
-    may_optimise: bool = True
+    stall: Stall | None
+    may_optimise: bool
     """If not, only a stall causes a move."""
-    is_transferring: bool = False
+    is_transferring: bool
 
 
 class Move(NamedTuple):

@@ -65,8 +65,8 @@ class Scrub:
         self,
         member_dir: Path,
         wal_dir: Path,
-        warn: Callable[[str], None] = lambda problem: None,
-        retire: Callable[[int], None] = lambda number: None,
+        warn: Callable[[str], None],
+        retire: Callable[[int], None],
     ) -> None:
         """`retire(number)` asks the raft node to do without a damaged segment of the Raft log."""
         self._database = member_dir / "db"

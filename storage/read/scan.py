@@ -71,7 +71,7 @@ class ScanPool:
     `rests()` returns whether all scans must pause so that the SQLite WAL can be reset.
     """
 
-    def __init__(self, path: Path, rests: Callable[[], bool] = never) -> None:
+    def __init__(self, path: Path, rests: Callable[[], bool]) -> None:
         self._path = path
         self.rests = rests
         self._idle: list[apsw.Connection] = []

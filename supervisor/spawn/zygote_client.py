@@ -51,9 +51,9 @@ class ZygoteClient:
         member_name: str,
         modules: Sequence[str],
         descriptors: Iterable[int],
-        output: int | None = None,
-        broken: Callable[[], bool] = lambda: False,
-        failed: Callable[[OSError], None] = lambda _: None,
+        output: int | None,
+        broken: Callable[[], bool],
+        failed: Callable[[OSError], None],
     ) -> None:
         """Start the first zygote. Raises OSError if that fails.
 

@@ -23,6 +23,7 @@ from tests.support.api.wire import Clock
 from trouped.actors.gateway.json_routes import VERBS, JsonRoutes
 from trouped.api.json.gateway import PATHS
 from trouped.kv.errors import KEY_NOT_FOUND
+from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.grpc.router import method_of
 from trouped.net.http.messages import Request, Response
@@ -138,7 +139,17 @@ class ClientPort:
             v2_router(replica).add_to(routes)
         nobody: Any = lambda *_: None  # noqa: E731
         JsonRoutes(
-            self.loop, self._router, nobody, nobody, limits.message_bytes_max, 128, bool
+            self.loop,
+            self._router,
+            nobody,
+            nobody,
+            limits.message_bytes_max,
+            128,
+            bool,
+            has_users=bool,
+            end_lag=lambda done: False,
+            backlog=Backlog(),
+            key_browser_cert_auth=False,
         ).add_to(routes)
         loop: Any = self.loop
         self._server = ClientServer(loop, self._router, routes, limits, self.loop.clock)

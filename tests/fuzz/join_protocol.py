@@ -46,7 +46,12 @@ URLS: Final = {f"m{number}": (f"http://192.0.2.{number}:1",) for number in (1, 2
 ELSEWHERE: Final = ("http://192.0.2.4:1",)
 MEMBER_IDS: Final = JoinFlags("", (), URLS, TOKEN).initial_ids()
 CLUSTER_ID: Final = cluster_id(MEMBER_IDS.values())
-PEERS: Final = (HEALTHY, DEAD, Peer(None, 3.0), replaced(HEALTHY, release=2))
+PEERS: Final = (
+    HEALTHY,
+    DEAD,
+    Peer(None, 3.0, release=0, applied_index=0),
+    replaced(HEALTHY, release=2),
+)
 
 
 class Cluster:
@@ -153,7 +158,9 @@ def _survey(choices: Choices, cluster: Cluster) -> Survey:
         log_end=(2, choices.pick((100, 99))),
         members=cluster.members | lost,
     )
-    return Survey(survivor, is_left_on=choices.one_in(2), election_seconds=1.0, now=0.0)
+    return Survey(
+        survivor, is_left_on=choices.one_in(2), election_seconds=1.0, now=0.0, uses_dns=False
+    )
 
 
 class World:

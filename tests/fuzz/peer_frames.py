@@ -215,6 +215,7 @@ def _snapshot(choices: Choices, folder: Path) -> None:
         lambda payload: delivered.append(payload) is None,
         own_id=lambda: OWN,
         applied_index=lambda: 0,
+        leftover=None,
     )
     with closing(receiver):
         for fields in messages * choices.pick((1, 2)):

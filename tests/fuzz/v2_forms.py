@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.actors.response_memory import response_memory
 from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.api.v2.form import FORM
@@ -101,7 +102,14 @@ def v2_router(replica: Any) -> V2Routes:
     stats: Any = SimpleNamespace(poll=lambda: None, answer=lambda page: None)
     reader, status = replica.database.reader, replica.member_status
     return V2Routes(
-        replica, reader, status, stats, lambda metric: None, response_memory(), unguarded=False
+        replica,
+        reader,
+        status,
+        stats,
+        lambda metric: None,
+        response_memory(),
+        unguarded=False,
+        egress_gate=open_gate(),
     )
 
 

@@ -181,7 +181,9 @@ def run(choices: Choices, folder: Path) -> None:
         patch.multiple(history_scan, FEW_ROWS_BYTES=bytes_max),
         patch.multiple(previous_pairs, BYTES_MAX=bytes_max, READ_BYTES_MAX=bytes_max, READ_ROWS=1),
     ):
-        service = WatchService(gateway, gateway.hub, max_request_bytes=0, progress_seconds=0.5)
+        service = WatchService(
+            gateway, gateway.hub, max_request_bytes=0, progress_seconds=0.5, may_create=lambda: True
+        )
         service.fragment_bytes = 100
         gateway.hub.after_read = service.after_read
         clients = [Client(gateway, service) for _ in range(2)]

@@ -170,7 +170,7 @@ class Links:
         have: Callable[[str], int],
         welcome: Callable[[str, int], list[int]],
         clock: Callable[[], float],
-        correlations: Correlations | None = None,
+        correlations: Correlations,
     ) -> None:
         """Bind the actor's mailbox socket, and set the hooks for opening message streams.
 
@@ -196,7 +196,7 @@ class Links:
         self._packer = Packer()
         self._classes = codec.classes
         self._encodings = {
-            cls: (tag, codec.getters[cls], (correlations or {}).get(cls, lambda _: 0))
+            cls: (tag, codec.getters[cls], correlations.get(cls, lambda _: 0))
             for cls, tag in codec.tags.items()
         }
         self._have = have

@@ -65,7 +65,12 @@ class Backups:
     """The running and queued backups of one gateway."""
 
     def __init__(
-        self, directory: Path, raft_log: Path, loop: asyncio.AbstractEventLoop, log: Logger
+        self,
+        directory: Path,
+        raft_log: Path,
+        loop: asyncio.AbstractEventLoop,
+        log: Logger,
+        gate: EgressGate,
     ) -> None:
         self._directory = directory
         self._raft_log = raft_log
@@ -75,7 +80,7 @@ class Backups:
         self._freeing: list[_Backup] = []  # ended, but their files still take space
         self._waiting: deque[_Order] = deque()
         self._is_polling = False
-        self.gate = EgressGate()
+        self._gate = gate
         self.uses_large_buffers: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -91,7 +96,7 @@ class Backups:
         if len(self._waiting) >= WAITING_MAX:
             call.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        self._waiting.append(_Order(call, version, authorize, self.gate))
+        self._waiting.append(_Order(call, version, authorize, self._gate))
         self._begin_waiting()
 
     def _begin_waiting(self) -> None:

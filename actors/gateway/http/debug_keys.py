@@ -40,9 +40,11 @@ _HEADERS: Final = (("Cache-Control", "no-store"), *NO_SNIFFING)
 class KeyRoutes:
     """The handlers of the routes that name keys, in one gateway."""
 
-    def __init__(self, run_dir: Path, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, run_dir: Path, directory: Path, loop: asyncio.AbstractEventLoop, gate: EgressGate
+    ) -> None:
         """`directory` is that of the database."""
-        self.gate = EgressGate()
+        self._gate = gate
         self._run_dir = run_dir
         self._directory = directory
         self._loop = loop
@@ -85,7 +87,7 @@ class KeyRoutes:
             query = _parse_query(request.query_string)
         except ValueError as error:
             return _json({"error": str(error)}, 400)
-        if not self.gate.allows(Outlet.KEY_NAMES):
+        if not self._gate.allows(Outlet.KEY_NAMES):
             return _json({"error": CORRUPT.text}, 503)
         if len(self._measurements) >= MEASUREMENTS_MAX:
             return _json({"error": "other measurements are running; try again later"}, 503)
@@ -93,7 +95,7 @@ class KeyRoutes:
             process = UsageProcess(self._directory, query)
         except OSError as error:
             return _json({"error": f"cannot start the measurement: {error}"}, 503)
-        _Measurement(request, process, self._loop, self._measurements, self.gate)
+        _Measurement(request, process, self._loop, self._measurements, self._gate)
         return None
 
 

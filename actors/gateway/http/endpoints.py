@@ -57,10 +57,11 @@ class MemberEndpoints:
         collector: Callable[[], MemberCollector],
         count: Count,
         checks: CheckCounts,
-        debug: Callable[[], DebugRoutes] | None = None,
-        measure: Callable[[Callable[[], None]], None] = lambda done: done(),
-        refresh: Callable[[], None] = lambda: None,
-        access: DebugAccess | None = None,
+        debug: Callable[[], DebugRoutes],
+        measure: Callable[[Callable[[], None]], None],
+        refresh: Callable[[], None],
+        access: DebugAccess,
+        add_key_routes: Callable[[HttpRoutes, bool], None],
     ) -> None:
         """Take the callbacks that the HTTP endpoints need.
 
@@ -68,13 +69,13 @@ class MemberEndpoints:
         and `refresh()` updates the metrics before each scrape, after `measure(done)` has taken the
         slow measurements. The factories `collector` (for /metrics) and `debug` (for /debug/) are
         called on first use, because their modules are slow to import and rarely needed. `access`
-        checks the credentials of debug requests.
+        checks the credentials of debug requests. `add_key_routes` registers the debug routes that
+        name keys, given whether the URL is a metrics URL.
         """
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
         """Registers further routes on the client URLs, such as the v2 API."""
-        self.add_key_routes: Callable[[HttpRoutes, bool], None] = lambda routes, on_metrics: None
-        """Registers the debug routes that name keys, given whether the URL is a metrics URL."""
+        self._add_key_routes = add_key_routes
         self._measure = measure
         self._debug = debug
         self._access = access
@@ -98,9 +99,8 @@ class MemberEndpoints:
             self.add_more(routes)
         routes.add("/health", self._health, "GET")
         routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
-        if self._debug is not None:
-            routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
-            routes.not_found = page_or_not_found
+        routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
+        routes.not_found = page_or_not_found
         for endpoint, checks in (("livez", LIVEZ), ("readyz", READYZ)):
             routes.add(f"/{endpoint}", self._checks_handler(endpoint, checks), "GET")
             for check in checks:
@@ -109,19 +109,15 @@ class MemberEndpoints:
 
     def _admit(self, request: Request, *, on_metrics_url: bool) -> None:
         handle = partial(self._handle_debug, on_metrics_url=on_metrics_url)
-        if self._access is None:
-            handle(request)
-        else:
-            self._access.admit(request, handle, on_metrics_url=on_metrics_url)
+        self._access.admit(request, handle, on_metrics_url=on_metrics_url)
 
     def _handle_debug(self, request: Request, *, on_metrics_url: bool) -> None:
         request.may_see_keys = not on_metrics_url
         routes = self._debug_routes.get(on_metrics_url)
         if routes is None:
-            assert self._debug is not None
             routes = self._debug_routes[on_metrics_url] = HttpRoutes()
             self._debug().add_to(routes)
-            self.add_key_routes(routes, on_metrics_url)
+            self._add_key_routes(routes, on_metrics_url)
         routes.handle(request)
 
     def _version(self, _: Request) -> Response:

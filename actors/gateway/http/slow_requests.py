@@ -69,7 +69,7 @@ class SlowRequests:
     """The recent slow requests of one gateway. Other threads may only list them."""
 
     def __init__(
-        self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float = 0.0
+        self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float
     ) -> None:
         """A request is slow if it takes longer than --warning-unary-request-duration.
 

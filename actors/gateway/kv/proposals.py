@@ -32,7 +32,6 @@ from trouped.kv.errors import (
     ANSWERED_ALREADY,
     AUTH_OLD_REVISION,
     STOPPED,
-    TIMEOUT,
     Status,
     by_number,
 )
@@ -87,13 +86,13 @@ class Proposals:
         deliver: Callable[[Receiver, int, bytes], None],
         *,
         timeout: float,
-        timed_out: Callable[[float], Status] = lambda start: TIMEOUT,
-        refuse: Callable[[Receiver, Status], None] = lambda answer, status: answer.fail(status),
-        callers: Callable[[Sequence[Receiver]], list[Caller] | None] = lambda answers: None,
-        again: Callable[[int, bytes, Receiver], None] | None = None,
-        is_removed: Callable[[], bool] = lambda: False,
-        applier_work_ns: Callable[[], int] = lambda: 0,
-        clock: Callable[[], float] = lambda: 0.0,
+        timed_out: Callable[[float], Status],
+        refuse: Callable[[Receiver, Status], None],
+        callers: Callable[[Sequence[Receiver]], list[Caller] | None],
+        again: Callable[[int, bytes, Receiver], None],
+        is_removed: Callable[[], bool],
+        applier_work_ns: Callable[[], int],
+        clock: Callable[[], float],
     ) -> None:
         """`timeout` is in seconds. It is etcd's ReqTimeout: 5 s plus two election timeouts.
 
@@ -308,7 +307,7 @@ class Proposals:
             if type(result) is int:
                 if result > 0:
                     self._deliver(answer, result, b"")
-                elif result != _AUTH_CHANGED or self._retry_after_auth_change is None:
+                elif result != _AUTH_CHANGED:
                     self._refuse(answer, by_number(-result))
                 else:
                     needs_requests = True
@@ -336,7 +335,7 @@ class Proposals:
         ):
             if answer.closed:
                 continue
-            if result == _AUTH_CHANGED and self._retry_after_auth_change is not None:
+            if result == _AUTH_CHANGED:
                 self._retry_after_auth_change(op, request, answer)
             elif isinstance(result, list | tuple):
                 after, before = result

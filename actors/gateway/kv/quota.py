@@ -57,7 +57,7 @@ class SpaceQuota:
         propose: Callable[[int, bytes, Answer], None],
         *,
         member_id: int,
-        room: Callable[[], int] = lambda: NO_LIMIT,
+        room: Callable[[], int],
     ) -> None:
         """`limit` is in bytes, and negative for no quota. `propose` is used to raise the alarm.
 

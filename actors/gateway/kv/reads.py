@@ -73,16 +73,16 @@ class Reads:
     reader: Reader
     ask: Callable[[int], None]
     timeout: float
-    timed_out: Callable[[float], Status] = lambda start: TIMEOUT
-    started: float = 0.0
+    timed_out: Callable[[float], Status]
+    started: float
     """When the gateway's process started, in seconds of CLOCK_MONOTONIC."""
-    on_view: Callable[[View], None] = lambda view: None
+    on_view: Callable[[View], None]
     """Called with each view before any read is served from it."""
-    clock: Callable[[], float] = lambda: 0.0
+    clock: Callable[[], float]
     """Times the slices."""
-    schedule: Callable[[], None] = lambda: None
-    """Asks for one call of `serve_backlog`."""
-    gate: EgressGate = field(default_factory=EgressGate)
+    gate: EgressGate
+    schedule: Callable[[], None] = field(init=False)
+    """Asks for one call of `serve_backlog`. The actor sets it before it serves."""
     failed: int = 0
     """The number of batches of linearizable reads that have timed out.
 

@@ -114,6 +114,7 @@ class Scans:
         header: HeaderWriter,
         call_soon: Callable[[Callable[[], None]], Any],
         memory: ResponseMemory,
+        gate: EgressGate,
     ) -> None:
         self._memory = memory
         self._lists = memory.lists
@@ -130,7 +131,7 @@ class Scans:
         self._view: View | None = None
         self._view_deadline = 0.0
         self._began: dict[Call, float] = {}
-        self.gate = EgressGate()
+        self._gate = gate
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
         """Called with a call's method path and the seconds from its start to its last slice."""
         self.responded_large: Callable[[], None] = lambda: None
@@ -273,7 +274,7 @@ class Scans:
         read = job.read
         if call.closed:
             self._end(call, job)
-        elif self.gate.is_contested and self.gate.action(call) is not Action.PASS:
+        elif self._gate.is_contested and self._gate.action(call) is not Action.PASS:
             self._await_verdict(call, job)
         elif not job.ready():
             if read is not None:
@@ -294,7 +295,7 @@ class Scans:
 
         job.close()
         self._stalled += 1
-        self.gate.stops(call, resume, TIMEOUT if isinstance(job, _WriteResponseJob) else CORRUPT)
+        self._gate.stops(call, resume, TIMEOUT if isinstance(job, _WriteResponseJob) else CORRUPT)
 
     def _work(self, call: Call, job: Job) -> None:
         try:

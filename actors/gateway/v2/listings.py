@@ -47,9 +47,10 @@ class V2Listings:
         later: Callable[[float, Callable[[], None]], Any],
         gate: ListingGate,
         memory: ResponseMemory,
+        may_send: Callable[[], bool],
     ) -> None:
-        self.may_send: Callable[[], bool] = lambda: True
-        """Whether the member still trusts its data."""
+        """`may_send()` returns whether the member still trusts its data."""
+        self._may_send = may_send
         self._later = later
         self._gate = gate
         self._reader = reader
@@ -95,7 +96,7 @@ class V2Listings:
         request, scan, _, refused = job = self._jobs.popleft()
         if request.closed:  # the client has disconnected
             self._end(scan)
-        elif not self.may_send():
+        elif not self._may_send():
             self._end(scan)
             refused(_failure(CORRUPT), 0)
         elif self._lists.may_step(scan):

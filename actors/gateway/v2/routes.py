@@ -46,6 +46,7 @@ class V2Routes:
         stats: V2Stats,
         count: Callable[[int], None],
         memory: ResponseMemory,
+        egress_gate: EgressGate,
         *,
         unguarded: bool,
     ) -> None:
@@ -53,7 +54,7 @@ class V2Routes:
 
         With `unguarded`, every client is served even while v3 authentication is enabled.
         """
-        self.egress_gate = EgressGate()
+        self._egress_gate = egress_gate
         self._stats = stats
         self._requests = 0
         self._fast_paths: list[PutFastPath] = []
@@ -64,8 +65,10 @@ class V2Routes:
             reader, lambda: status.applier.v2_index, self._is_refused, count_watch
         )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
-        listings = V2Listings(reader, slice_scheduler(backend, reader), backend.later, gate, memory)
-        listings.may_send = lambda: self.egress_gate.allows(Outlet.V2)
+        may_send = partial(egress_gate.allows, Outlet.V2)
+        listings = V2Listings(
+            reader, slice_scheduler(backend, reader), backend.later, gate, memory, may_send
+        )
 
         def count_get(found: bool, recursive: bool) -> None:
             count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)
@@ -87,7 +90,7 @@ class V2Routes:
 
     def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
-        if self.egress_gate.allows(Outlet.EVENTS):
+        if self._egress_gate.allows(Outlet.EVENTS):
             self.watches.poll()
         self._stats.poll()
 

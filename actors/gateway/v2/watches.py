@@ -69,7 +69,7 @@ class V2Watches:
         reader: Reader,
         index: Callable[[], int],
         refused: Callable[[], bool],
-        asked: Callable[[], None] = lambda: None,
+        asked: Callable[[], None],
     ) -> None:
         """`index()` returns the v2 store's index from shared memory, or 0 if it is unknown.
 

@@ -44,9 +44,9 @@ class WatchServices:
             hub,
             max_request_bytes=config.max_request_bytes,
             progress_seconds=config.watch_progress_notify_interval_seconds,
+            may_create=partial(resources.gate.allows, Outlet.NEW_WATCH),
         )
         hub.hold_events(is_held=not resources.gate.allows(Outlet.EVENTS))
-        self.watch.may_create = partial(resources.gate.allows, Outlet.NEW_WATCH)
         self.lock = LockService(backend, hub)
         self.election = ElectionService(backend, hub)
         backend.guard.changed = self.watch.recheck_permissions

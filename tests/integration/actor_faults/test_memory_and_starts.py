@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support.supervisor.toys import eventually
+from trouped.actors.contracts import Contract
 from trouped.actors.runtime.faults import ActorFaults, hold_memory
 from trouped.faults.injector import inject
 from trouped.faults.verbs import HOG_BYTES_MAX
@@ -66,7 +67,7 @@ def test_heal_ends_a_hog(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     victim = Victim()
     victim.links = type("Links", (), {"faults": None})()
-    faults = ActorFaults(victim, "lessor", Ledger(tmp_path))
+    faults = ActorFaults(victim, "lessor", Ledger(tmp_path), contract=Contract())
 
     assert faults.order({"verb": "hog", "bytes": MEBIBYTE, "for": 60}) == {
         "for": 60.0,
@@ -80,7 +81,7 @@ def test_heal_ends_a_hog(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [0, -1, HOG_BYTES_MAX + 1])
 def test_hog_size_out_of_range_is_refused(size: int, tmp_path: Path) -> None:
-    faults = ActorFaults(Victim(), "lessor", Ledger(tmp_path))
+    faults = ActorFaults(Victim(), "lessor", Ledger(tmp_path), contract=Contract())
 
     assert "a hog takes between" in faults.order({"verb": "hog", "bytes": size})["error"]
 

@@ -109,7 +109,7 @@ def test_tap_output_can_be_replayed_into_another_actor(tmp_path: Path) -> None:
     class Hook:
         on_sent: Any = None
 
-    taps = Taps(Hook())
+    taps = Taps(Hook(), slots=dict)
     number = taps.start({"values": True})["tap"]
     taps.received("raft-node", entries(1, OPEN, PUT), 2, 5, 6, 100, 7)
     taps.sent("gateway-0", entries(1, OPEN), 1, 5, 6, 100)

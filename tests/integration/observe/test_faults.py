@@ -21,6 +21,7 @@ from tests.support.actors.names import ACTORS
 from tests.support.answers import LONG_REQUEST_TIMEOUT, check_ok
 from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
+from trouped.actors.contracts import Contract
 from trouped.actors.messages import AppliedTo, Apply
 from trouped.actors.runtime.faults import ActorFaults, InjectedFaultError
 from trouped.actors.runtime.instrumentation import FLUSH_TAG
@@ -312,7 +313,7 @@ def ledger(tmp_path: Path) -> Ledger:
 
 def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     fake_actor = FakeActor()
-    actor = ActorFaults(fake_actor, "raft-node", None)
+    actor = ActorFaults(fake_actor, "raft-node", None, contract=Contract())
     root = SupervisorFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
     for verb in injector.VERBS:
@@ -327,7 +328,7 @@ def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch, ledge
     slept: list[float] = []
     monkeypatch.setattr(env, "sleep", slept.append)
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, "raft-node", ledger)
+    faults = ActorFaults(fake_actor, "raft-node", ledger, contract=Contract())
 
     assert faults.order({"verb": "slow", "p99_ms": 300}) == {"for": 10.0, "p99_ms": 300.0}
     for _ in range(1000):
@@ -345,7 +346,7 @@ def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch, ledge
 def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float, ledger: Ledger) -> None:
     fake_actor = FakeActor()
 
-    assert "error" in ActorFaults(fake_actor, "raft-node", ledger).order(
+    assert "error" in ActorFaults(fake_actor, "raft-node", ledger, contract=Contract()).order(
         {"verb": "slow", "p99_ms": p99}
     )
     assert fake_actor.fault is None
@@ -353,7 +354,7 @@ def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float, ledger: Led
 
 def test_a_crash_is_an_exception_on_the_actors_own_thread(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, "raft-node", ledger)
+    faults = ActorFaults(fake_actor, "raft-node", ledger, contract=Contract())
 
     assert "error" not in faults.order({"verb": "crash"})
     eventually(lambda: bool(fake_actor.injected), "the order has reached the actor")
@@ -364,7 +365,7 @@ def test_a_crash_is_an_exception_on_the_actors_own_thread(ledger: Ledger) -> Non
 
 def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, "raft-node", ledger)
+    faults = ActorFaults(fake_actor, "raft-node", ledger, contract=Contract())
     assert faults.order({"verb": "hang", "type": "Apply", "for": 60}) == {
         "for": 60.0,
         "type": "Apply",
@@ -386,7 +387,7 @@ def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume(ledger: Ledg
 
 def test_flooding_actor_signals_progress(ledger: Ledger) -> None:
     fake_actor = FakeActor()
-    faults = ActorFaults(fake_actor, "raft-node", ledger)
+    faults = ActorFaults(fake_actor, "raft-node", ledger, contract=Contract())
     faults.order({"verb": "flood", "to": "applier", "count": 1000})
 
     faults.run_fault(fake_actor.injected.pop())
@@ -419,7 +420,7 @@ def test_out_of_range_arguments_give_a_one_line_error(
 ) -> None:
     fake_actor = FakeActor()
 
-    answer = ActorFaults(fake_actor, "raft-node", ledger).order(order)
+    answer = ActorFaults(fake_actor, "raft-node", ledger, contract=Contract()).order(order)
 
     assert words in answer["error"]
     assert "\n" not in answer["error"]

@@ -49,7 +49,9 @@ def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
         log_fd=-1,
         root_pid=0,
     )
-    return SlowRequests(context, trace.fake.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
+    return SlowRequests(
+        context, trace.fake.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"), first_sample=0.0
+    )
 
 
 def test_a_request_over_the_threshold_is_kept_with_its_verdict(trace: RecordWriter) -> None:

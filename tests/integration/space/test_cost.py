@@ -111,7 +111,7 @@ def tracking_seconds(method: str, data: bytes, rate: float) -> float:
     """Return the CPU time that the sampler adds to a request, at `rate` requests a second."""
     loop = uvloop.new_event_loop()
     plain: Any = lambda call, data: None  # noqa: E731
-    sampler = HotSampler(Authenticator(tokens_of("simple", 300)), loop)
+    sampler = HotSampler(Authenticator(tokens_of("simple", 300), by_certificate=False), loop)
     sampled = sampler.intercept(RPCS[method], plain)
     call, count = type("Call", (), {"peer": "127.0.0.1:1"}), int(rate / 10)
     spent = {plain: 0.0, sampled: 0.0}

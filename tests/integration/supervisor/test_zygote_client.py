@@ -36,7 +36,14 @@ def test_zygote_start_is_retried_when_no_process_can_be_created(
             raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
         return real(*arguments, **options)
 
-    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=failures.append)
+    zygotes = ZygoteClient(
+        member_name="m",
+        modules=(),
+        descriptors=(),
+        failed=failures.append,
+        output=None,
+        broken=lambda: False,
+    )
     first, descriptors = zygotes.pid, len(os.listdir("/proc/self/fd"))
     monkeypatch.setattr(subprocess, "Popen", popen)
     os.kill(first, signal.SIGKILL)
@@ -75,7 +82,14 @@ def test_zygote_is_not_forked_while_an_exiting_thread_holds_a_lock(
 
     monkeypatch.setattr(time, "sleep", wait)
     _thread.start_new_thread(end, ())
-    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
+    zygotes = ZygoteClient(
+        member_name="m",
+        modules=(),
+        descriptors=(),
+        failed=lambda _: None,
+        output=None,
+        broken=lambda: False,
+    )
     was_held = lock.locked()
     os.kill(zygotes.pid, signal.SIGKILL)
     os.waitpid(zygotes.pid, 0)
@@ -85,7 +99,14 @@ def test_zygote_is_not_forked_while_an_exiting_thread_holds_a_lock(
 
 def test_reply_is_not_lost_when_the_zygote_dies_with_unread_requests() -> None:
     """The kernel reports the unread request (ECONNRESET) before it delivers the pending reply."""
-    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
+    zygotes = ZygoteClient(
+        member_name="m",
+        modules=(),
+        descriptors=(),
+        failed=lambda _: None,
+        output=None,
+        broken=lambda: False,
+    )
     first = zygotes.pid
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.setblocking(False)

@@ -91,6 +91,7 @@ class Member:
             is_reset_overdue=lambda: self.is_reset_overdue,
             room_bytes=lambda: self.room_bytes,
             rate=self.rate,
+            window_bytes=lambda _: 0,
         )
         self.receiver = SnapshotReceiver(
             self.directory,

@@ -55,7 +55,7 @@ class Backend:
     def __init__(self, view: Any = None, status: Any = None) -> None:
         self.header = HeaderWriter(CLUSTER_ID, MEMBER_ID)
         self.header.term = TERM
-        self.guard = Authenticator(SimpleTokens(300))
+        self.guard = Authenticator(SimpleTokens(300), by_certificate=False)
         self.view = view
         self.member_status = status or SimpleNamespace(is_learner=False, lowest_release=0)
         self.proposed: list[tuple[int, bytes, Any]] = []

@@ -9,6 +9,7 @@ from tests.support.api.wire import Clock
 from trouped.api.json.gateway import JsonGateway
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Status
+from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.routes import HttpRoutes
@@ -65,6 +66,8 @@ class FakeJsonServer:
             max_txn_ops=128,
             soon=self.later.append,
             later=self._call_later,
+            identify=lambda fields: None,
+            backlog=Backlog(),
         )
         routes = HttpRoutes()
         routes.websockets = ("/v3/",)

@@ -85,7 +85,7 @@ class FakeActor:
         """Called with each message, as the actor's handler."""
         self._handled: list[Any] = []
         handlers = dict.fromkeys(codec.classes, self._handle)
-        self.observer = Observer(self.links, fake.shm, name, handlers)
+        self.observer = Observer(self.links, fake.shm, name, handlers, slots=dict)
         self.links.start()
 
     def _handle(self, message: Any) -> None:

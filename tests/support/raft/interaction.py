@@ -4,6 +4,9 @@ Commands: add-nodes, campaign, compact, deliver-msgs, process-ready, log-level, 
 raft-state, set-randomized-election-timeout, stabilize, status, tick-election, tick-heartbeat,
 transfer-leadership, forget-leader, send-snapshot, propose, propose-conf-change, report-unreachable,
 read-index, and for lazy replication, deferred and replicate.
+
+Nodes behave as etcd-io/raft's unless `add-nodes` has `as-members=true`. They then replicate as a
+member's raft node does: lazily, with empty probes and early commits.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from dataclasses import dataclass
 from tests.support.datadriven import Command
 from tests.support.raft.describe import describe_entries, describe_message, describe_ready
 from tests.support.raft.disk import Disk
+from trouped.actors.raft_node.batching.replication import Replicator
 from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeTransition,
@@ -45,6 +49,7 @@ class Member:
     state: Snapshot
     """What has been applied. It is also the snapshot that the node sends."""
     apply_bytes_max: int
+    replicator: Replicator | None
 
     def unapplied(self) -> tuple[Entry, ...]:
         """Return the committed entries to apply with the next Ready."""
@@ -52,6 +57,10 @@ class Member:
         if log.is_snapshot_pending:
             return ()
         return log.entries(log.applied + 1, log.committed, self.apply_bytes_max)
+
+    def send_deferred(self) -> None:
+        if self.replicator and self.node.is_leader:
+            self.replicator.send_due(0.0, hurry=True)
 
     def apply(self, entry: Entry) -> None:
         """Apply one committed entry."""
@@ -68,7 +77,9 @@ class Member:
 class Environment:
     """The scripted cluster: its members, the messages in flight, and the collected output."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, as_members: bool = False) -> None:
+        self._as_members = as_members
+        self._first_applied: dict[int, Entry] = {}
         self.members: dict[int, Member] = {}
         self.messages: list[Message] = []
         self.level = 0
@@ -144,12 +155,15 @@ class Environment:
 
         id_ = len(self.members) + 1
         lease_based = command.option("read-only", "safe") == "lease-based"
+        # A script that asks for lazy replication drives it itself.
+        as_member = flag("as-members") or (self._as_members and not flag("lazy-replication"))
         config = Config(
             id=id_,
             election_tick=ELECTION_TICK,
             heartbeat_tick=HEARTBEAT_TICK,
             rng=lambda n: 0,
-            lazy_replication=flag("lazy-replication"),
+            lazy_replication=as_member or flag("lazy-replication"),
+            empty_probes=as_member,
             max_inflight_msgs=int(command.option("inflight", str(1 << 31))),
             check_quorum=flag("checkquorum"),
             pre_vote=flag("prevote"),
@@ -161,7 +175,9 @@ class Environment:
         disk = Disk(snapshot)
         node = RawNode(config, disk.stored(snapshot.metadata.index, snapshot.metadata.conf_state))
         limit = int(command.option("max-committed-size-per-ready", str(NO_LIMIT)))
-        self.members[id_] = Member(id_, node, disk, snapshot, limit)
+        replicator = Replicator(node, lambda when: None) if as_member else None
+        node.raft.may_commit_early = (lambda data: True) if as_member else None
+        self.members[id_] = Member(id_, node, disk, snapshot, limit, replicator)
 
     def on_campaign(self, command: Command) -> None:
         self.member(command).node.campaign()
@@ -283,17 +299,26 @@ class Environment:
 
     def process_ready(self, member: Member) -> None:
         """Take a Ready, do what it asks for, and apply committed entries, as etcd-io/raft does."""
+        member.send_deferred()
         node, committed = member.node, member.unapplied()
         ready = node.ready()
         self.say(describe_ready(ready, committed))
         member.disk.write(ready, node.raft)
         member.state = ready.snapshot or member.state
         for entry in committed:
+            self._check_committed(member, entry)
+        for entry in committed:
             member.apply(entry)
         self.messages += [*ready.messages, *ready.responses]
         node.advance(ready)
         if committed:
             node.applied_to(committed[-1].index)
+
+    def _check_committed(self, member: Member, entry: Entry) -> None:
+        if entry.index not in self._first_applied:
+            holders = {one.id for one in self.members.values() if entry in one.disk.entries}
+            assert member.node.raft.tracker.is_quorum(holders), f"only {holders} have {entry}"
+        assert self._first_applied.setdefault(entry.index, entry) == entry
 
     def on_stabilize(self, command: Command) -> None:
         before = self.level
@@ -309,6 +334,7 @@ class Environment:
         """Run each member's pending work once; return False if there was none."""
         busy = False
         for member in members:
+            member.send_deferred()
             if member.node.has_ready() or member.unapplied():
                 busy = True
                 with self.section(f"{member.id} handling Ready"):

@@ -41,7 +41,12 @@ def start(directory: Path) -> None:
 def scrub(directory: Path) -> None:
     """Run a whole pass, without its pauses."""
     with closing(Checkpointer(directory)) as checkpointer:
-        one = Scrub(directory.parent, directory.with_name("wal"))
+        one = Scrub(
+            directory.parent,
+            directory.with_name("wal"),
+            warn=lambda problem: None,
+            retire=lambda number: None,
+        )
         while one.step(checkpointer) != REST_SECONDS:
             pass
 

@@ -207,6 +207,6 @@ def test_only_a_lagging_copy_shares_an_undecided_dispute(own, later, opponents) 
 def test_a_repeated_sample_replaces_the_oldest_of_a_full_report() -> None:
     samples = [Sample(1 << n, n) for n in range(LEVELS)]
 
-    repeated = StateReport(samples).repeating([Sample(3, 7), Sample(4, 99)])
+    repeated = StateReport(samples, is_copy=False).repeating([Sample(3, 7), Sample(4, 99)])
 
     assert repeated.samples == [*samples[1:], Sample(3, 7)]

@@ -33,12 +33,26 @@ def test_scenarios_agree_with_etcd_raft(path: Path) -> None:
     datadriven.run(path, Environment().handle)
 
 
-def state_at_the_end(path: Path) -> dict[int, dict[str, Any]]:
-    """Run a script and return each member's final state."""
-    environment = Environment()
+def after(path: Path, *, as_members: bool = False) -> Environment:
+    environment = Environment(as_members=as_members)
     for block in datadriven.blocks(path.read_text()):
         if block.command is not None:
             environment.handle(block.command)
+    return environment
+
+
+def settled(environment: Environment) -> Environment:
+    """Let the leaders send what a script has left unsent."""
+    for _ in range(2):
+        environment.handle(datadriven.parse("stabilize"))
+        for id_, member in environment.members.items():
+            if member.node.is_leader:
+                environment.handle(datadriven.parse(f"tick-heartbeat {id_}"))
+    environment.handle(datadriven.parse("stabilize"))
+    return environment
+
+
+def state_of(environment: Environment) -> dict[int, dict[str, Any]]:
     found = {}
     for id_, member in environment.members.items():
         status, log = member.node.status(), member.node.raft.log
@@ -56,15 +70,20 @@ def state_at_the_end(path: Path) -> dict[int, dict[str, Any]]:
     return found
 
 
+@pytest.mark.parametrize("path", ours() + ours("interaction"))
+def test_scenarios_end_the_same_in_the_members_mode(path: Path) -> None:
+    assert state_of(settled(after(path, as_members=True))) == state_of(settled(after(path)))
+
+
 @pytest.mark.parametrize("path", ours("interaction"))
 def test_our_scenarios_end_as_those_of_etcd_raft(path: Path) -> None:
     theirs = THEIRS / "interaction" / path.name
     if not theirs.exists():
         pytest.skip("TROUPED_RAFT_TESTDATA names no etcd-io/raft scripts")
 
-    state = state_at_the_end(path)
+    state = state_of(after(path))
 
-    assert state == state_at_the_end(theirs)
+    assert state == state_of(after(theirs))
     assert any(member["log"] for member in state.values())
 
 

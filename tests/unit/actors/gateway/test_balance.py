@@ -29,7 +29,7 @@ class Harness:
         self.shm = shm
         self.now = 100.0
         shm.set(OTHER, GatewayState.ready.cell, 1)
-        self.balance = Balance(shm, "gateway-0")
+        self.balance = Balance(shm, "gateway-0", standbys=(), shares=False)
 
     def pass_time(self, turns: int, *, lives: bool = True, client_waits: bool = True) -> None:
         for _ in range(turns):
@@ -113,7 +113,7 @@ def test_a_gateway_that_does_not_serve_is_not_counted(
 def test_a_successor_starts_with_no_clients(harness: Harness) -> None:
     harness.balance.may_accept(17)
 
-    Balance(harness.shm, "gateway-0")
+    Balance(harness.shm, "gateway-0", standbys=(), shares=False)
 
     assert harness.shm.get("gateway-0", Cell.CONNECTIONS) == 0
 
@@ -277,7 +277,7 @@ def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair)
 
 def test_a_restarted_standby_has_no_grace_period(pair: Pair) -> None:
     pair.shm.set(OTHER, Cell.INCARNATION, 2)
-    restarted = Balance(pair.shm, OTHER, [OTHER])
+    restarted = Balance(pair.shm, OTHER, [OTHER], shares=False)
     restarted.tick(pair.now)
 
     assert restarted.may_accept(0)

@@ -9,7 +9,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from trouped.actors.gateway.kv.proposals import Proposals
+from tests.support.actors.gateway_parts import make_proposals
 from trouped.actors.gateway.publish import AGREEMENT_SECONDS, Publisher
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member
@@ -51,7 +51,7 @@ class Harness:
     def __init__(self) -> None:
         self.database = Database()
         self.sent: list[Any] = []
-        self.proposals = Proposals(
+        self.proposals = make_proposals(
             1, self._send, lambda answer, r, b: answer.answered(r, b), timeout=7.0
         )
         self.proposals.open = True

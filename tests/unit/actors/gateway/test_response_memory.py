@@ -12,6 +12,7 @@ from typing import Any, Final
 import apsw
 import pytest
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.actors.response_memory import shared_memories
 from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
@@ -97,7 +98,9 @@ class Member:
         """Replace the gateways with one for each of `memories`."""
         self.memories = memories
         self.scans = [
-            Scans(self.driver.reader, HeaderWriter(1, 2), self._due.append, memory)
+            Scans(
+                self.driver.reader, HeaderWriter(1, 2), self._due.append, memory, gate=open_gate()
+            )
             for memory in memories
         ]
 

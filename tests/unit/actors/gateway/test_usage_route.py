@@ -32,10 +32,10 @@ class Get:
 @pytest.mark.parametrize("trust", [Trust.UNCONTESTED, Trust.DOUBTED])
 def test_a_doubt_ends_a_report_that_has_begun(tmp_path, trust):
     async def report():
-        routes = KeyRoutes(tmp_path, tmp_path, asyncio.get_running_loop())
-        routes.gate = EgressGate(iter([Trust.UNCONTESTED, trust]).__next__)
+        gate = EgressGate(iter([Trust.UNCONTESTED, trust]).__next__, 0.0)
+        routes = KeyRoutes(tmp_path, tmp_path, asyncio.get_running_loop(), gate)
         routes._usage(get := Get())
-        routes.gate.poll(0)
+        gate.poll(0)
         await asyncio.wait_for(get.ended.wait(), 60)
         return get.received
 

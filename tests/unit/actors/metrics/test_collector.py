@@ -72,7 +72,18 @@ class Member:
     def page(self, slot: int = 0, memory: Callable[[str], int] = lambda actor: -1) -> str:
         status, total = self.status, self.counts[slot].total
         gates = {"LeaseCheckpoint": True}
-        return exposition(MemberCollector(self.shm, status, total, memory, gates=gates)).decode()
+        return exposition(
+            MemberCollector(
+                self.shm,
+                status,
+                total,
+                memory,
+                gates=gates,
+                keys=lambda: 0,
+                findings=tuple,
+                extensive=False,
+            )
+        ).decode()
 
 
 @pytest.fixture

@@ -39,7 +39,7 @@ async def fresh(read: ActorMemory) -> None:
 @pytest.mark.usefixtures("long_wait")
 def test_memory_is_read_from_the_process_and_cached(shm: SharedTable) -> None:
     async def run() -> None:
-        read = ActorMemory(shm, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop(), extra=lambda: None)
         assert read.pss_bytes("applier") == -1
 
         await fresh(read)
@@ -56,7 +56,7 @@ def test_memory_is_read_from_the_process_and_cached(shm: SharedTable) -> None:
 @pytest.mark.usefixtures("long_wait")
 def test_restarted_actor_does_not_inherit_the_cached_value(shm: SharedTable) -> None:
     async def run() -> None:
-        read = ActorMemory(shm, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop(), extra=lambda: None)
         await fresh(read)
 
         shm.set("applier", Cell.PID, os.getppid())
@@ -85,7 +85,7 @@ def test_a_slow_kernel_holds_up_neither_the_loop_nor_a_scrape_for_long(
     monkeypatch.setattr(memory, "pss_bytes", slow)
 
     async def run() -> None:
-        read = ActorMemory(shm, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop(), extra=lambda: None)
         began = time.monotonic()
         await asyncio.gather(fresh(read), fresh(read))
         assert memory.WAIT_SECONDS <= time.monotonic() - began < 10.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.api.wire import LATER, Wire
 from trouped.actors.gateway import dispatcher
-from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.actors.gateway.migration.services import MigrationServices
 from trouped.net.grpc.connection import Limits
@@ -25,7 +25,7 @@ class LargeAnswers(MigrationDispatcher):
         self.relay = self.local = self
         self.guard = None
 
-    _gate = EgressGate()
+    _gate = open_gate()
     deliver = dispatcher.LocalDispatcher.deliver
 
     async def forward(self, *_, is_write):

@@ -38,5 +38,24 @@ def test_a_damaged_report_is_refused_or_harmless() -> None:
             accepted, placement = accepted + 1, Placement(1, 7, 1.0)
             reports = {1: Report({2: 0.5}), 2: decoded[1]}
             for now in (0.0, 11.0):
-                assert not placement.decide(Situation(now, 0, {2: Follower(0)}, reports))
+                assert not placement.decide(
+                    Situation(
+                        now,
+                        0,
+                        {
+                            2: Follower(
+                                0,
+                                applied_index=0,
+                                answers_pings=True,
+                                can_report=True,
+                                gets_snapshot=False,
+                                is_being_removed=False,
+                            )
+                        },
+                        reports,
+                        stall=None,
+                        may_optimise=True,
+                        is_transferring=False,
+                    )
+                )
     assert 0 < accepted < 2000

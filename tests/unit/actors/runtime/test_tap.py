@@ -29,7 +29,7 @@ def hook() -> Hook:
 
 @pytest.fixture
 def taps(hook: Hook) -> Taps:
-    return Taps(hook)
+    return Taps(hook, slots=dict)
 
 
 def offer(taps: Taps, body: Any, peer: str = "gateway-0", size: int = 10) -> None:

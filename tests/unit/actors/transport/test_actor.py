@@ -57,6 +57,7 @@ class Neighbour:
             have=lambda sender: 0,
             welcome=lambda receiver, have: [],
             clock=time.monotonic,
+            correlations={},
         )
         self.links.start()
 

@@ -52,7 +52,7 @@ class Tokens:
 
 @pytest.fixture
 def guard():
-    made = Authenticator(Tokens())
+    made = Authenticator(Tokens(), by_certificate=False)
     made.refresh(VIEW)
     return made
 
@@ -155,7 +155,7 @@ def test_a_change_of_permissions_ends_the_cached_ones(guard, load, revision):
 
 
 def test_only_a_newer_view_is_loaded_and_announced():
-    guard, events = Authenticator(Tokens()), []
+    guard, events = Authenticator(Tokens(), by_certificate=False), []
     guard.before_refresh, guard.changed = events.append, lambda: events.append(guard.packed)
     unused, older = SimpleNamespace(auth=None), View(4)
     assert guard.on is False

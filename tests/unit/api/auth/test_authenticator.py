@@ -28,7 +28,7 @@ class Signed:
 
 
 def test_a_cached_signed_token_still_expires() -> None:
-    guard = Authenticator(Signed())
+    guard = Authenticator(Signed(), by_certificate=False)
     guard.refresh(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
@@ -44,7 +44,7 @@ def test_a_cached_signed_token_still_expires() -> None:
 
 def test_the_token_cache_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(authenticator_module, "TOKENS_BYTES_MAX", 10_000)
-    guard = Authenticator(Signed())
+    guard = Authenticator(Signed(), by_certificate=False)
 
     for number in range(100):
         guard.identify({b"token": b"%08d" % number * 100})
@@ -53,7 +53,7 @@ def test_the_token_cache_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_the_keys_are_not_read_for_the_root_user() -> None:
-    guard = Authenticator(Signed())
+    guard = Authenticator(Signed(), by_certificate=False)
     guard.refresh(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
@@ -71,7 +71,7 @@ def test_a_token_expires_on_every_connection_that_uses_it(monkeypatch: pytest.Mo
                 raise EtcdError(INVALID_AUTH_TOKEN)
             return "root", None, math.inf
 
-    guard = Authenticator(Simple())
+    guard = Authenticator(Simple(), by_certificate=False)
     guard.refresh(VIEW)
     first = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
     for other in (b"a", b"b"):
@@ -91,7 +91,7 @@ def test_a_token_expires_on_every_connection_that_uses_it(monkeypatch: pytest.Mo
 
 
 def test_a_token_used_right_after_take_used_is_reported_next_time() -> None:
-    guard = Authenticator(Signed())
+    guard = Authenticator(Signed(), by_certificate=False)
     guard.refresh(VIEW)
     calls = [SimpleNamespace(identity=guard.identify({b"token": name})) for name in (b"a", b"b")]
     for call in calls:

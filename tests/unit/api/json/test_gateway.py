@@ -20,6 +20,7 @@ from trouped.api.json.codec import pieces, to_json
 from trouped.api.json.go_errors import reason
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import LEASE_NOT_FOUND, NO_LEADER, Code
+from trouped.net.backlog import Backlog
 from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.http1 import Http1Connection
@@ -274,6 +275,10 @@ def test_a_request_waits_until_the_member_is_ready() -> None:
         1,
         1,
         lambda: held[0],
+        has_users=bool,
+        end_lag=lambda done: False,
+        backlog=Backlog(),
+        key_browser_cert_auth=False,
     )
     routes = HttpRoutes()
     gateway_routes.add_to(routes)
@@ -296,7 +301,18 @@ def test_a_common_name_is_rejected_while_auth_is_enabled(
     server = FakeJsonServer()
     loop = SimpleNamespace(call_soon=None, call_later=None)
     nothing = [lambda *_: None] * 2
-    gateway_routes = JsonRoutes(loop, {}, *nothing, 1, 1, lambda: False, lambda: users)
+    gateway_routes = JsonRoutes(
+        loop,
+        {},
+        *nothing,
+        1,
+        1,
+        lambda: False,
+        lambda: users,
+        end_lag=lambda done: False,
+        backlog=Backlog(),
+        key_browser_cert_auth=False,
+    )
     routes = HttpRoutes()
     gateway_routes.add_to(routes)
     server.connection = Http1Connection(routes, Limits(), Clock(), peer_common_name=name)

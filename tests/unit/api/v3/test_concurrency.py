@@ -73,7 +73,7 @@ class FakeBackend:
         self.reads: list[tuple[Any, pb.RangeRequest]] = []
         self.refuse: Status | None = None
         self.bench = Bench()
-        self.guard = Authenticator(SimpleTokens(300))
+        self.guard = Authenticator(SimpleTokens(300), by_certificate=False)
         self.bench.hub.users_changed = self.guard.refresh
         self.caller = Caller()
 

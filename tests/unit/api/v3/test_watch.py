@@ -77,6 +77,7 @@ class Harness:
             self.bench.hub,
             max_request_bytes=FRAGMENT_BYTES - 512 * 1024,
             progress_seconds=PROGRESS_SECONDS,
+            may_create=lambda: True,
         )
         self.bench.hub.after_read = self.service.after_read
         self.bench.hub.users_changed = self.backend.guard.refresh

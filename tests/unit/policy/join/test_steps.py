@@ -81,8 +81,8 @@ def test_a_follower_reports_but_proposes_nothing() -> None:
     ("seen", "reason"),
     [
         (state(peers={3: HEALTHY}), HEARD),
-        (state(peers={3: Peer(None, 1.9)}), HEARD),
-        (state(peers={3: Peer(0.0, 60.0)}), HEARD),
+        (state(peers={3: Peer(None, 1.9, release=0, applied_index=0)}), HEARD),
+        (state(peers={3: Peer(0.0, 60.0, release=0, applied_index=0)}), HEARD),
         (state(3, leader=3), HEARD),
         (state(peers={2: DEAD}), FEW.format(3)),
         (state(peers={2: replaced(HEALTHY, responding_seconds=0.5)}), FEW.format(3)),
@@ -146,8 +146,16 @@ def test_the_leader_refuses(seen: LocalState, options: dict[str, Any], reason: s
 def test_a_predecessor_at_another_address_must_be_silent_for_longer() -> None:
     moved = replaced(REMOVAL, peer_urls=("elsewhere",))
 
-    assert steps().answer(moved, state(peers={3: Peer(None, 9.0)}), 0.0)[1] is None
-    assert steps().answer(moved, state(peers={3: Peer(None, 10.0)}), 0.0)[1] is not None
+    assert (
+        steps().answer(moved, state(peers={3: Peer(None, 9.0, release=0, applied_index=0)}), 0.0)[1]
+        is None
+    )
+    assert (
+        steps().answer(moved, state(peers={3: Peer(None, 10.0, release=0, applied_index=0)}), 0.0)[
+            1
+        ]
+        is not None
+    )
 
 
 def test_two_wiped_members_of_five_are_served_one_at_a_time() -> None:
@@ -233,7 +241,12 @@ def test_the_predecessor_has_the_joiners_name_or_its_address_and_no_name() -> No
     "seen",
     [
         state(auth_enabled=True, authenticates_peers=True),
-        state(peers={2: Peer(1.0, 0.0, 4), 3: Peer(None, 2.0)}),
+        state(
+            peers={
+                2: Peer(1.0, 0.0, 4, applied_index=0),
+                3: Peer(None, 2.0, release=0, applied_index=0),
+            }
+        ),
         state(1, *THREE, member(4, name="m3")),
         state(1, *THREE, member(4), member(5), peers={5: DEAD}),
         state(1, *THREE, member(4), member(5), peers={5: DEAD}, release=4),
@@ -262,8 +275,18 @@ def test_silence_and_turns_are_measured_in_election_timeouts() -> None:
         "member m3 is joining, and members join one at a time",
     )
 
-    assert leader.answer(REMOVAL, state(peers={3: Peer(None, 9.9)}), 100.0)[1] is None
-    assert leader.answer(REMOVAL, state(peers={3: Peer(None, 10.0)}), 100.0)[1] is not None
+    assert (
+        leader.answer(
+            REMOVAL, state(peers={3: Peer(None, 9.9, release=0, applied_index=0)}), 100.0
+        )[1]
+        is None
+    )
+    assert (
+        leader.answer(
+            REMOVAL, state(peers={3: Peer(None, 10.0, release=0, applied_index=0)}), 100.0
+        )[1]
+        is not None
+    )
     obstacles = [leader.answer(second, state(), now)[0].obstacle for now in (114.9, 115, 116)]
     assert obstacles == [Obstacle(busy), None, None]
 

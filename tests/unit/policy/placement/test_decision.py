@@ -20,7 +20,8 @@ class Cluster:
     """Member 1 leads term 7. Links take 1 ms unless `links` says otherwise."""
 
     def __init__(self, links=(), size: int = 3, **situation) -> None:
-        self.placement, self.ticks, self.situation = Placement(1, 7, 1.0), 0, situation
+        self.placement, self.ticks = Placement(1, 7, 1.0), 0
+        self.situation = {"stall": None, "may_optimise": True, "is_transferring": False} | situation
         self.links, self.members = dict(links), range(1, size + 1)
         self.reported = {member: {"client_seconds": 0.1} for member in self.members}
         self.known = {member: {} for member in self.members[1:]}
@@ -39,7 +40,14 @@ class Cluster:
                 if self.link(1, one) < CUT
             }
             followers = {
-                one: Follower(self.ticks, answers_pings=one in reports)._replace(**fields)
+                one: Follower(
+                    self.ticks,
+                    answers_pings=one in reports,
+                    applied_index=0,
+                    can_report=True,
+                    gets_snapshot=False,
+                    is_being_removed=False,
+                )._replace(**fields)
                 for one, fields in self.known.items()
             }
             situation = Situation(self.ticks / 10, self.ticks, followers, reports, **self.situation)

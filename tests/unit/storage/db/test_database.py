@@ -135,7 +135,7 @@ def test_a_scan_without_a_descriptor_waits_though_sqlite_has_kept_one(tmp_path: 
         limits = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (1, limits[1]))
         try:
-            assert ScanPool(path).take() is None
+            assert ScanPool(path, rests=bool).take() is None
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-    assert ScanPool(path).take() is not None
+    assert ScanPool(path, rests=bool).take() is not None

@@ -45,6 +45,7 @@ class ActorPair:
             have=lambda _: have,
             welcome=welcome,
             clock=lambda: self.now,
+            correlations={},
         )
         self.open_links.append(links)
         links.start()

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.storage.database_driver import filled
 from tests.support.storage.snapshot_files import snapshot_files
 from trouped.actors.gateway.admin.backups import (
@@ -107,7 +108,7 @@ def children() -> set[str]:
 def test_a_client_gets_a_whole_backup(
     is_slow: bool, loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
 
     before, call.writable = children(), not is_slow
     backups.start(call, "3.7.0")
@@ -134,7 +135,7 @@ def test_a_client_gets_a_whole_backup(
 
 
 def test_other_work_runs_between_blobs(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
-    (call,) = stall(Backups(directory, NO_RAFT_LOG, loop, Log()), loop, 1)
+    (call,) = stall(Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), loop, 1)
     seen: list[int] = []
     loop.call_soon(loop.call_soon, lambda: seen.append(len(call.sent)))
 
@@ -149,7 +150,7 @@ def test_other_work_runs_between_blobs(loop: asyncio.AbstractEventLoop, director
 def test_a_client_that_does_not_read_is_waited_for(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
     call.writable = False
 
     backups.start(call, "")
@@ -165,7 +166,7 @@ def test_a_client_that_does_not_read_is_waited_for(
 def test_a_disconnect_leaves_no_process_or_file_behind(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, before = Backups(directory, NO_RAFT_LOG, loop, Log()), children()
+    backups, before = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), children()
     files = set(os.listdir("/proc/self/fd"))
     early, late = Caller(loop), Caller(loop)
     late.writable = False
@@ -196,7 +197,7 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WAITING_MAX", 1)
-    backups = Backups(directory, NO_RAFT_LOG, loop, Log())
+    backups = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate())
     calls = [Caller(loop) for _ in range(WRITERS_MAX + 2)]
 
     for call in calls:
@@ -226,7 +227,7 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WRITERS_MAX", 1)
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 60)
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
     (stalled,) = stall(backups, loop, 1)
 
     backups.start(call, "")
@@ -242,7 +243,7 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
     older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
     monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
 
@@ -257,7 +258,10 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
 def test_a_backup_ends_when_the_member_needs_its_space(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, files = Backups(directory, NO_RAFT_LOG, loop, Log()), set(os.listdir("/proc/self/fd"))
+    backups, files = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()),
+        set(os.listdir("/proc/self/fd")),
+    )
     (call,) = stall(backups, loop, 1)
 
     monkeypatch.setattr(Headroom, "is_exhausted", lambda self: True)
@@ -269,7 +273,10 @@ def test_a_backup_ends_when_the_member_needs_its_space(
 def test_an_abandoned_backup_frees_its_file(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, files = Backups(directory, NO_RAFT_LOG, loop, Log()), set(os.listdir("/proc/self/fd"))
+    backups, files = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()),
+        set(os.listdir("/proc/self/fd")),
+    )
     (call,) = stall(backups, loop, 1)
 
     monkeypatch.setattr(f"{MODULE}.ABANDONED_SECONDS", 0)
@@ -281,7 +288,7 @@ def test_an_abandoned_backup_frees_its_file(
 def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log()), Caller(loop)
+    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
 
     def refuse() -> None:
         raise EtcdError(USER_EMPTY)
@@ -294,7 +301,7 @@ def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
 
 def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
     log, call = Log(), Caller(loop)
-    backups = Backups(tmp_path, NO_RAFT_LOG, loop, log)  # there is no database
+    backups = Backups(tmp_path, NO_RAFT_LOG, loop, log, gate=open_gate())  # there is no database
 
     backups.start(call, "")
     until(loop, lambda: call.closed)

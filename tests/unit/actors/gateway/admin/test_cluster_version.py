@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.gateway_parts import make_proposals
 from trouped.actors.gateway.admin.cluster_version import (
     POLL_SECONDS,
     SILENCE_SECONDS,
     ClusterVersion,
 )
-from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member
 from trouped.kv.errors import TIMEOUT
@@ -30,7 +30,7 @@ class Harness:
         self.lowest = 0
         self.logged: list[str] = []
         self.sent: list[Any] = []
-        self.proposals = Proposals(
+        self.proposals = make_proposals(
             1, self._send, lambda answer, r, b: answer.answered(r, b), timeout=7.0
         )
         self.proposals.open = True

@@ -82,7 +82,7 @@ class Gateway:
         self.booted = world.now - 7
         self.tokens = SimpleTokens(TTL)
         self.tokens.ages.wall_clock = lambda: EPOCH + world.now + self.skew
-        self.guard = Authenticator(self.tokens)
+        self.guard = Authenticator(self.tokens, by_certificate=False)
         self.file = AgesFile(self.data_dir, "gateway-0", world.log)
         self.upkeep = TokenUpkeep(self.guard, self.tokens, world.driver.reader, world, self.file)
         self.upkeep.restore(7, has_run=has_run)

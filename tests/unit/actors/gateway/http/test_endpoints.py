@@ -69,7 +69,16 @@ class Site:
         self.reads: list[bool] = []
         self.counted: list[int] = []
         status = SharedMemberStatus(self.shm, 2 << 30)
-        collector = MemberCollector(self.shm, status, dict)
+        collector = MemberCollector(
+            self.shm,
+            status,
+            dict,
+            memory=lambda actor: -1,
+            keys=lambda: 0,
+            findings=tuple,
+            gates={},
+            extensive=False,
+        )
         reader: Any = self.database
         self.status = status
         self.routes = MemberEndpoints(
@@ -79,6 +88,11 @@ class Site:
             lambda: collector,
             self.counted.append,
             CheckCounts(self.shm, "gateway-1"),
+            debug=None,
+            measure=lambda done: done(),
+            refresh=lambda: None,
+            access=None,
+            add_key_routes=None,
         ).routes()
 
     def _read(self, call: Any, serve: Any, *, serializable: bool) -> None:

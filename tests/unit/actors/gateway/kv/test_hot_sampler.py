@@ -23,7 +23,9 @@ class Gateway:
     def __init__(self) -> None:
         self.now, self.handled = 0.0, 0
         self.timers: list[Callable[[], None]] = []
-        self.sampler = HotSampler(Authenticator(tokens_of("simple", 300)), self)
+        self.sampler = HotSampler(
+            Authenticator(tokens_of("simple", 300), by_certificate=False), self
+        )
         self.sampler._random.seed(1)
         self.handlers = {n: self.sampler.intercept(rpc, self._handle) for n, rpc in RPCS.items()}
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.actors.gateway_parts import make_reads
 from trouped.actors.gateway.kv.lazy_follower import LazyFollower
-from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
 
 
@@ -13,7 +13,7 @@ class Harness:
     """A lazy follower whose timers and catch-ups end when the test says so."""
 
     def __init__(self) -> None:
-        self.reads = Reads(None, lambda read_id: None, timeout=7.0)
+        self.reads = make_reads(None, lambda read_id: None, timeout=7.0)
         self.timers, self.catch_ups, self.released = [], [], []
         self.can_catch_up = True
         self.lazy = LazyFollower(

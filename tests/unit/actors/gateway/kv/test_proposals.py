@@ -6,6 +6,7 @@ import itertools
 
 import pytest
 
+from tests.support.actors.gateway_parts import make_proposals
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from trouped.actors.gateway.kv.proposals import (
     BATCH_REQUESTS_MAX,
@@ -35,7 +36,7 @@ def wire() -> Wire:
 
 @pytest.fixture
 def proposals(wire: Wire) -> Proposals:
-    made = Proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
+    made = make_proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
     made.open = True
     return made
 
@@ -217,7 +218,7 @@ def test_the_timeout_error_depends_on_the_arrival_time(wire: Wire) -> None:
         starts.append(start)
         return TIMEOUT_DUE_TO_LEADER_FAIL
 
-    proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0, timed_out=timed_out)
+    proposals = make_proposals(SESSION, wire, lambda *_: None, timeout=7.0, timed_out=timed_out)
     proposals.open = True
     (proposed,) = put_all(proposals, 1)
     proposals.flush(3.0)
@@ -284,7 +285,7 @@ def test_a_closed_session_raises_and_answers_no_call(proposals: Proposals) -> No
 
 
 def test_a_removed_member_fails_requests_in_flight_queued_and_to_come(wire: Wire) -> None:
-    proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0, is_removed=lambda: True)
+    proposals = make_proposals(SESSION, wire, lambda *_: None, timeout=7.0, is_removed=lambda: True)
     proposals.open = True
     askers = put_all(proposals, 2)
     proposals.flush(0.0)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.kv.reads import Reads
+from tests.support.actors.gateway_parts import make_reads
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.kv.errors import COMPACTED, LEADER_CHANGED, TIMEOUT, EtcdError, Status
 
@@ -59,7 +59,7 @@ class Harness:
     def __init__(self) -> None:
         self.reader = Reader()
         self.asked: list[int] = []
-        self.reads = Reads(self.reader, self.asked.append, TIMEOUT_SECONDS)  # type: ignore[arg-type]
+        self.reads = make_reads(self.reader, self.asked.append, TIMEOUT_SECONDS)  # type: ignore[arg-type]
 
     def ask(self, *, serializable: bool = False) -> Asker:
         asker = Asker()
@@ -307,9 +307,9 @@ def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor(
     rounds: int,
 ) -> None:
     asked: list[int] = []
-    before = Reads(None, asked.append, TIMEOUT_SECONDS, started=1)  # type: ignore[arg-type]
+    before = make_reads(None, asked.append, TIMEOUT_SECONDS, started=1)  # type: ignore[arg-type]
     before._next_id += rounds
-    after = Reads(None, asked.append, TIMEOUT_SECONDS, started=2 + rounds / 100_000)  # type: ignore[arg-type]
+    after = make_reads(None, asked.append, TIMEOUT_SECONDS, started=2 + rounds / 100_000)  # type: ignore[arg-type]
     for now, reads in enumerate((before, before, before, after)):
         reads.add(Asker(), lambda view, call: None, serializable=False)  # type: ignore[arg-type]
         reads.flush(now)
@@ -321,7 +321,7 @@ def test_an_answer_to_a_gateway_that_has_died_confirms_nothing_of_its_successor(
 
 
 def test_reads_are_stalled_while_the_oldest_is_unconfirmed_or_unapplied() -> None:
-    reads, call = Reads(Reader(), lambda read_id: None, TIMEOUT_SECONDS), Asker()
+    reads, call = make_reads(Reader(), lambda read_id: None, TIMEOUT_SECONDS), Asker()
     reads.add(call, call.serve, serializable=False)
     reads.flush(10.0)
     assert [reads.is_stalled(now, 1.0) for now in (10.5, 11.0)] == [False, True]

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.api.wire import LATER, Wire
 from trouped.actors.gateway import dispatcher
 from trouped.actors.gateway.dispatcher import UNREAD, LocalDispatcher
-from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.kv.errors import Code
 from trouped.net.grpc.connection import Limits
 
@@ -20,7 +20,7 @@ PIECE = 50_000
 def written(size: int, count: int) -> Wire:
     """Answer `count` writes of a client that reads nothing with results of `size` bytes."""
     wire = Wire(limits=Limits(connection_queue_bytes=10 * PIECE), reads=False)
-    gateway: Any = SimpleNamespace(header=lambda revision: b"", _gate=EgressGate())
+    gateway: Any = SimpleNamespace(header=lambda revision: b"", _gate=open_gate())
     for _ in range(count):
         wire.call(LATER, b"")
         call, _ = wire.service.waiting.pop()

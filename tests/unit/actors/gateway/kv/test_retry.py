@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.actors.gateway_parts import make_proposals
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.kv.proposals import RESEND_BYTES_MAX, Proposals
+from trouped.actors.gateway.kv.proposals import RESEND_BYTES_MAX
 from trouped.actors.gateway.kv.retry import BUSY_SECONDS, applier_is_busy, retry_late
 from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
@@ -32,7 +33,7 @@ def test_the_applier_is_busy_after_a_while_in_one_message(tmp_path: Path) -> Non
 
 def test_an_overdue_batch_is_proposed_again_unless_the_applier_is_busy(tmp_path: Path) -> None:
     driver, wire = filled(tmp_path), Wire()
-    proposals = Proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
+    proposals = make_proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
     proposals.open = True
     proposals.add(Op.PUT, b"put", Asker())
     proposals.flush(0.0)
@@ -55,7 +56,7 @@ def test_an_overdue_batch_is_proposed_again_unless_the_applier_is_busy(tmp_path:
 @pytest.mark.parametrize(("size", "round_trip"), [(RESEND_BYTES_MAX, 0.0), (1, 0.6)])
 def test_a_batch_that_may_be_on_its_way_is_repeated_only_once_overtaken(size, round_trip) -> None:
     wire = Wire()
-    proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0)
+    proposals = make_proposals(SESSION, wire, lambda *_: None, timeout=7.0)
     proposals.open = True
     proposals.add(Op.PUT, bytes(size), Asker())
     proposals.flush(0.0)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.actors.response_memory import response_memory
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.kv.scans import SCANS_MAX, Scans
@@ -94,7 +95,7 @@ class Job:
 class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
-        self.scans = Scans(None, None, self.loop.call_soon, response_memory())  # type: ignore[arg-type]
+        self.scans = Scans(None, None, self.loop.call_soon, response_memory(), gate=open_gate())  # type: ignore[arg-type]
 
     def start(self, job: Job, connection: object = None) -> Caller:
         caller = Caller(connection)
@@ -284,7 +285,9 @@ def test_the_loop_keeps_running_while_a_txn_reads_everything(
     driver = filled(tmp_path)
     driver.put(*(f"key{number}" for number in range(500)))
     loop, caller = Loop(), Caller()
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
+    scans = Scans(
+        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+    )
     everything = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0"))
     request = TxnRequest(success=[everything])
 
@@ -306,7 +309,9 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
     driver = filled(tmp_path)
     driver.put("a", "b")
     loop, callers = Loop(), [Caller() for _ in range(SCANS_MAX)]
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
+    scans = Scans(
+        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+    )
     for caller in callers:
         caller.room = False
         request = RangeRequest(key=b"\0", range_end=b"\0")
@@ -336,7 +341,9 @@ def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
     driver = filled(tmp_path)
     driver.put("a", "b")
     loop, caller = Loop(), Caller()
-    scans = Scans(driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory())
+    scans = Scans(
+        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+    )
 
     with driver.reader.view() as view:
         request = RangeRequest(key=b"\0", range_end=b"\0")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.actors.gateway_parts import make_proposals
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
-from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.write_cost import RANGE_COST, cost_of
 from trouped.actors.gateway.kv.write_queue import WriteQueue
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, TxnRequest
@@ -40,7 +40,7 @@ def test_a_range_is_expensive_wherever_it_appears(range_end: bytes) -> None:
 
 def test_slow_deletes_go_one_at_a_time_and_leave_room_for_a_put() -> None:
     wire, now = Wire(), 0.0
-    proposals = Proposals(
+    proposals = make_proposals(
         SESSION,
         wire,
         lambda *_: None,

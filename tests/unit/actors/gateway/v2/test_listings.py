@@ -69,7 +69,7 @@ class Harness:
         self.timers: list[Callable[[], None]] = []
         self.now, self.rest_until_ns = 100.0, 0
         self.gate = ListingGate(lambda: self.rest_until_ns, lambda: self.now)
-        self.memory = response_memory()
+        self.memory, self.is_trusted = response_memory(), True
         self._start()
 
     def _start(self) -> None:
@@ -80,6 +80,7 @@ class Harness:
             lambda _, call: self.timers.append(call),
             self.gate,
             self.memory,
+            lambda: self.is_trusted,
         )
 
     def run(self) -> None:
@@ -128,7 +129,7 @@ def harness(
 def test_a_doubt_about_the_data_ends_a_listing_that_has_begun(harness: Harness) -> None:
     refusals = harness.ask(get := Get(), run=False)
 
-    harness.listings.may_send = lambda: False
+    harness.is_trusted = False
     harness.run()
 
     assert get.received == b""

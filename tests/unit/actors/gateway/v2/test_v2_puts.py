@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.actors.gateway_parts import open_gate
 from tests.support.actors.response_memory import response_memory
 from tests.support.api.backend import Backend
 from trouped.actors.gateway.v2.routes import V2Routes
@@ -71,6 +72,7 @@ class Client:
             lambda slot: None,
             response_memory(),
             unguarded=False,
+            egress_gate=open_gate(),
         )  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
         v2_routes.add_to(self._routes)

@@ -50,7 +50,9 @@ class Harness:
         self.tree = TreeDriver("sqlite", directory)
         self.reader = self.tree.driver.reader  # type: ignore[attr-defined]
         self.refused = False
-        self.watches = V2Watches(self.reader, lambda: self.tree.index, lambda: self.refused)
+        self.watches = V2Watches(
+            self.reader, lambda: self.tree.index, lambda: self.refused, asked=lambda: None
+        )
 
     def watch(self, path: str, **parameters: Any) -> Poll:
         poll: Any = Poll()
