@@ -1,12 +1,13 @@
 """Runs seeds of the simulation. Without arguments, these are CI's seeds of every scenario.
 
-The exit status is 1 if a seed fails, or if CI's seeds miss an event that their scenario is for.
+The exit status is 1 if a seed fails, or if CI's seeds leave a declared slot unread.
 """
 
 # ruff: noqa: T201
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -16,9 +17,12 @@ from math import inf
 from threading import Lock
 from time import monotonic
 
+from tests.sim.checks.contracts import declared_reads
 from tests.sim.coverage import coverage
 from tests.sim.runs import Report, Run, Runner
-from tests.sim.scenarios.catalog import SCENARIOS
+from tests.sim.scenarios.catalog import CI_SEEDS, SCENARIOS
+
+NOT_SIMULATED = "^mirror "
 
 
 def _numbers(text: str) -> range:
@@ -44,14 +48,15 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     if options.seed is not None:
         options.seeds, options.mode = range(options.seed, options.seed + 1), "trace"
     options.scenarios = options.scenarios or (["general"] if options.seeds else list(SCENARIOS))
+    options.is_ci = not options.seeds and options.scenarios == list(SCENARIOS)
+    options.seeds = options.seeds or CI_SEEDS
     return options
 
 
 def _runs(options: argparse.Namespace) -> Iterator[Run]:
-    for seed in options.seeds or range(max(one.seeds for one in SCENARIOS.values())):
+    for seed in options.seeds:
         for name in options.scenarios:
-            if options.seeds or seed < SCENARIOS[name].seeds:
-                yield Run(name, seed, options.mutant)
+            yield Run(name, seed, options.mutant)
 
 
 def _reports(options: argparse.Namespace) -> list[Report]:
@@ -77,20 +82,22 @@ def _reports(options: argparse.Namespace) -> list[Report]:
 
 def _summarize(name: str, reports: list[Report], options: argparse.Namespace) -> bool:
     """Print a scenario's result, and return whether it has passed."""
-    listing, counts = SCENARIOS[name], sum((Counter(one.counts) for one in reports), Counter())
+    counts = sum((Counter(one.counts) for one in reports), Counter())
     for event in sorted(counts) if options.events else ():
         seeds = [one.run.seed for one in reports if one.counts.get(event)]
         print(f"{counts[event]:9d} times in {len(seeds):4d} seeds, such as {seeds[:3]}: {event}")
     failed = [one.run.seed for one in reports if one.error]
     seconds = sum(one.cpu_seconds for one in reports)
     print(f"{name}: {len(reports)} seeds in {seconds:.0f} s of CPU; failed: {failed or 'none'}")
-    wanted = options.seeds or range(listing.seeds)
-    problems = [f"never reached: {e}" for e in listing.events if not (counts[e] or options.seeds)]
-    if len(reports) < (1 if wanted.stop == sys.maxsize else len(wanted)):
-        problems.append(f"{options.minutes:g} minutes were over before the last seed")
-    for problem in problems:
-        print(f"FAILED: {name}: {problem}")
-    return not (failed or problems)
+    is_cut_short = len(reports) < (1 if options.seeds.stop == sys.maxsize else len(options.seeds))
+    if is_cut_short:
+        print(f"FAILED: {name}: {options.minutes:g} minutes were over before the last seed")
+    return not (failed or is_cut_short)
+
+
+def _unread_slots(reports: list[Report]) -> list[str]:
+    unread = declared_reads().difference(*(report.reads for report in reports))
+    return sorted(text for text in unread if not re.search(NOT_SIMULATED, text))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -104,7 +111,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _summarize(name, [one for one in reports if one.run.scenario == name], options)
         for name in options.scenarios
     ]
-    return int(not all(passed))
+    unread = _unread_slots(reports) if options.is_ci else []
+    sys.stdout.writelines(f"FAILED: declared, but in no seed true: {text}\n" for text in unread)
+    return int(bool(unread) or not all(passed))
 
 
 if __name__ == "__main__":

@@ -26,7 +26,11 @@ def prefix(key: bytes) -> dict[str, bytes]:
 
 
 class Client:
-    def __init__(self, cluster: Cluster, name: str, user: str = "root", member=None) -> None:
+    def __init__(
+        self, cluster: Cluster, name: str, user: str = "root", member=None, patience_seconds=0.0
+    ) -> None:
+        """Without `patience_seconds`, each call draws its timeout."""
+        self._patience = (patience_seconds,) if patience_seconds else PATIENCE_SECONDS
         self.cluster, self.name, self.chance = cluster, name, cluster.chance
         self.member = self._only_member = member
         self._user = user
@@ -60,7 +64,7 @@ class Client:
             return response
 
         try:
-            async with asyncio.timeout(self.chance.choice(PATIENCE_SECONDS)):
+            async with asyncio.timeout(self.chance.choice(self._patience)):
                 await self._connect(logs_in=method != "Auth/Authenticate")
                 self._note(f"-> {method} at", fields)
                 data = signature.request(**fields).SerializeToString()

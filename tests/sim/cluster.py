@@ -23,6 +23,8 @@ class Cluster:
         self.raft, self.messages, self.copies = RaftCheck(), MessageCheck(self), CopyCheck(self)
         self.members: list[Member] = []
         """Those that should be running and voting in the end."""
+        self.learners: list[Member] = []
+        """Those that are never promoted."""
         self.seen_revision = 0
         """The newest revision in any response so far."""
         self.is_auth_enabled = self.is_calm = False
@@ -39,7 +41,7 @@ class Cluster:
         return Member(self, self._hosts)
 
     def peer_urls(self) -> dict[str, str]:
-        return {member.name: member.peer_url for member in self.members}
+        return {member.name: member.peer_url for member in self.members + self.learners}
 
     def start(self) -> None:
         for member in self.members:
@@ -65,11 +67,11 @@ class Cluster:
         return [one for one in self.members if one is not member]
 
     def is_whole(self) -> bool:
-        """Return whether exactly `members` are voters, and have applied that."""
+        """Return whether `members` are voters and `learners` learners, and the voters know it."""
         conf_state, index = self.history.machine.conf_state, self.history.membership_index
         are_voters = {one.id for one in self.members} == set(conf_state.voters)
         have_applied = all(one.applied_index >= index for one in self.members)
-        return are_voters and have_applied and not conf_state.learners
+        return are_voters and have_applied and len(conf_state.learners) == len(self.learners)
 
     async def await_whole(self) -> None:
         await self.world.until(f"all members of {self.name} are voters", self.is_whole)

@@ -131,6 +131,12 @@ class Member:
         self.mounts, self.is_misplaced = self.mounts + 1, True
         shutil.copytree(copy, self.data_dir)
 
+    def has_logged(self, text: str) -> bool:
+        return any(text in line for line in self.world.trace.logs[self._label])
+
+    async def await_log(self, text: str) -> None:
+        await self.world.until(f"{self} logs {text!r}", lambda: self.has_logged(text))
+
     def metric(self, actor: str, slot: int) -> int:
         return self.shm.get(actor, cell_of(slot))
 
@@ -157,6 +163,7 @@ class Member:
         self.exits += 1
         self.world.note(f"stopped by {type(reason).__name__}", self)
         self.world.trace.note(f"{self} exits: {reason}")
+        self.world.trace.logs[self._label].append(str(reason))
         self.stop()
         if "without InitialCorruptCheck" in advice(str(reason)).get("advice", ""):
             assert self.cluster.copies.tainted, f"{self} finds a difference, although none is wrong"

@@ -18,9 +18,11 @@ import trouped.raft.follower
 import trouped.raft.leader
 import trouped.raft.log
 import trouped.raft.raw_node
+import trouped.raft.replication
 import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
+from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.reads import Reads
@@ -28,6 +30,7 @@ from trouped.actors.raft_node import origin_keeper, recovery
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
+from trouped.actors.raft_node.placement import mover
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.shared.egress import Egress
 from trouped.actors.transport.actor import Transport
@@ -43,7 +46,7 @@ from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
 from trouped.policy.origin import gate
 from trouped.policy.placement.decision import Placement
-from trouped.raft.messages import MsgAppResp, MsgVoteResp
+from trouped.raft.messages import MsgAppResp, MsgHeartbeat, MsgVoteResp
 from trouped.storage.maintenance import kept_databases
 
 Change = tuple[Any, str, Any]
@@ -123,6 +126,29 @@ def early_commits_before_the_sync() -> list[Change]:
         bcast_append(r)
 
     return [(trouped.raft.leader, "bcast_append", hasty)]
+
+
+def heartbeats_carry_the_early_index() -> list[Change]:
+    """A heartbeat lets a learner commit what only the leader has besides."""
+
+    def send_heartbeat(r: Any, to: int) -> None:
+        commit = min(r.tracker.progress[to].match, trouped.raft.leader.newest_commit(r))
+        r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest))
+
+    return [(trouped.raft.replication, "send_heartbeat", send_heartbeat)]
+
+
+def the_archiver_ignores_early_commits() -> list[Change]:
+    """A stopping leader takes its backup for complete if it has all that the leader has applied."""
+    standing = Archiver._standing
+    return [
+        (Archiver, "_standing", lambda self: standing(self)._replace(lacks_early_commits=False))
+    ]
+
+
+def leaving_members_may_lead() -> list[Change]:
+    """Placement does not look for removals in the Raft log."""
+    return [(mover, "removes", lambda *_: False)]
 
 
 def revocations_commit_early() -> list[Change]:

@@ -38,7 +38,9 @@ class ObservedRaftNode(RaftNode):
 
         def noted_sync() -> None:
             sync()
+            first_new = self.durable_index + 1
             self.durable_state, self.durable_index = wal.hard_state, wal.last_index
+            check.synced(member, first_new)
 
         def checked_send(messages) -> None:
             for message in messages:
@@ -50,6 +52,7 @@ class ObservedRaftNode(RaftNode):
         self.core, self.raft = self._node, self._raft
         member.node, member.id = self, recovered.member_id
         check.recovered(member, recovered)
+        check.synced(member, 0)
 
     def flush(self, message) -> None:
         super().flush(message)

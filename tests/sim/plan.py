@@ -15,6 +15,7 @@ RAFT_CHOICES = {
     "strict-reconfig-check": ("true", "false"),
     "experimental-direct-peer-links": ("true", "true", "false"),
     "gateways": (1,),
+    "max-learners": (2,),
 }
 FEATURE_CHOICES = {
     "gateways": (1, 1, 2),

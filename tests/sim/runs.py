@@ -35,6 +35,7 @@ class Report:
     cpu_seconds: float = 0.0
     counts: dict[str, int] = field(default_factory=Counter)
     entered: list[str] = field(default_factory=list)
+    reads: list[str] = field(default_factory=list)
     trace: list[str] = field(default_factory=list)
 
     @property

@@ -19,7 +19,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.raft.disk import Disk
 from trouped.raft.conf_change import next_conf_state
 from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode, parse_changes
@@ -271,7 +271,7 @@ def test_nothing_committed_is_lost_and_the_cluster_recovers(seed: int, is_lazy: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_lazy", [False, True], ids=["eager", "lazy"])
-@pytest.mark.parametrize("seed", range(1000, 1000 + effort.scaled(100)))
+@pytest.mark.parametrize("seed", seeds.fresh(effort.scaled(100)))
 def test_many_worlds(seed: int, is_lazy: bool) -> None:
     world = World(seed, is_lazy)
 

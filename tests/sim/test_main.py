@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.__main__ import main
+from tests.sim.checks.contracts import declared_reads
 from tests.sim.runs import Report, Runner
-from tests.sim.scenarios.catalog import SCENARIOS
 
 
 def complete(run):
-    return Report(run, counts=dict.fromkeys(SCENARIOS[run.scenario].events, 2))
+    return Report(run, counts={"event": 2}, reads=declared_reads())
 
 
 @pytest.fixture
@@ -46,15 +46,15 @@ def test_an_open_seed_range_ends_when_time_runs_out(command, monkeypatch):
 
 
 def test_a_seed_that_fails_prints_its_command(command):
-    status, output = command("storm", report=lambda run: Report(run, "broken" * (run.seed == 3)))
+    status, output = command("storm", report=lambda run: Report(run, "broken" * (run.seed == 2)))
 
     assert status == 1
-    assert "FAILED: broken\nFor the trace: python -m tests.sim storm --seed 3\n" in output
+    assert "FAILED: broken\nFor the trace: python -m tests.sim storm --seed 2\n" in output
 
 
-def test_the_seeds_of_ci_must_reach_their_events(command):
+def test_the_seeds_of_ci_must_read_each_declared_slot(command):
     assert command()[0] == 0
 
     status, output = command(report=Report)
 
-    assert (status, "never reached" in output) == (1, True)
+    assert (status, "archiver reads early_index of raft-node" in output) == (1, True)

@@ -10,10 +10,10 @@ import pytest
 from tests.sim import mutants
 from tests.sim.runs import Run, Runner
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 SEEDS_MAX = 100
 FINDINGS = {
-    "commit_without_quorum": ("elections", "committed|stale read"),
+    "commit_without_quorum": ("elections", "committed|stale read|before a majority"),
     "votes_before_fsync": ("elections", "a vote before its sync"),
     "acknowledgements_before_fsync": ("elections", "an acknowledgement before its sync"),
     "reads_before_the_first_commit": ("elections", "stale read index"),
@@ -26,7 +26,10 @@ FINDINGS = {
     "requests_vouch_for_everybody": ("deposed-leader", "stale read index"),
     "a_selected_follower_counts_as_confirming": ("deposed-leader", "stale read index"),
     "reads_omit_early_commits": ("early-commits", "stale read index"),
-    "early_commits_before_the_sync": ("early-commits", "a commit before the leader's sync"),
+    "early_commits_before_the_sync": ("early-commits", "before a majority has synced"),
+    "heartbeats_carry_the_early_index": ("learner-first", "before a majority has synced"),
+    "the_archiver_ignores_early_commits": ("backup-behind", "a silent stop"),
+    "leaving_members_may_lead": ("stall-during-removal", "it was leaving"),
     "revocations_commit_early": ("follower-ahead", "renews a revoked lease"),
     "early_commits_are_not_awaited": ("follower-ahead", "future revision"),
     "no_log_matching": ("stale-tail", "do not match|two entries"),

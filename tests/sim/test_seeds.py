@@ -9,7 +9,7 @@ import pytest
 from tests.sim.coverage import coverage
 from tests.sim.runs import Run, Runner
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 SEEDS = range(16)
 
 

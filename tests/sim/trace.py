@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from functools import partial
 from pathlib import Path
 
@@ -32,6 +32,8 @@ class Trace:
         self._folder = str(folder)
         self._counts = counts
         self.is_shown = is_shown
+        self.logs: dict[str, list[str]] = defaultdict(list)
+        """By member: each line's message and fields."""
         self.digest = hashlib.blake2b(digest_size=8)
 
     def note(self, text: str) -> None:
@@ -60,6 +62,7 @@ class Trace:
         for line in map(json.loads, os.read(reading, 1 << 20).splitlines()):
             _, level, caller, text = (line.pop(key) for key in ("ts", "level", "caller", "msg"))
             self._counts[f"LOG {NUMBER.sub('N', text)}"] += 1
+            self.logs[member].append(f"{text} {line}")
             self.note(f"{member} {caller} LOG {level}: {text} {line}")
             assert text != LOG_MESSAGE, f"{line['error']}\n{line['stack']}"
 

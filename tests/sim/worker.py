@@ -105,6 +105,7 @@ def _run(scenario_class: type, seed: int, mutant: str, folder: Path, mode: str) 
         "digest": world.trace.digest.hexdigest(),
         "cpu_seconds": time.process_time(),
         "counts": world.counts,
+        "reads": sorted(world.contracts.reads),
         "entered": sorted(ENTERED),
         "modules": [name for name in sys.modules if name.startswith("trouped.")],
     }

@@ -39,10 +39,10 @@ class World(Simulation):
         self.awaited = ""
         """What the run is waiting for, in case that never happens."""
         self._listeners: dict[asyncio.Queue, str] = {}
-        self._contracts = ContractCheck(self.scheduler)
+        self.contracts = ContractCheck(self.scheduler)
         self.scheduler.latency = self._latency
         self.bus.intercept, self.network.on_sent = self._on_frame, self.trace.packet
-        self.statvfs, self.shared_slots = self.disk.statvfs, self._contracts.shared_slots
+        self.statvfs, self.shared_slots = self.disk.statvfs, self.contracts.shared_slots
         self.disk.before_change = self._before_step
         if self.chance.random() < 0.3:
             self.monotonic = self._preempted_clock
@@ -54,7 +54,7 @@ class World(Simulation):
             self._loop = self.new_event_loop()
             self._loop.run_until_complete(main())
 
-        sys.addaudithook(self._contracts.audit)
+        sys.addaudithook(self.contracts.audit)
         with using(self):
             clients = self.scheduler.spawn("clients", Machine(), run_loop)
             next(iter(clients.threads)).join(seconds_max)
@@ -64,7 +64,7 @@ class World(Simulation):
         if error is not None:
             raise error
         assert not clients.is_alive, f"still waiting until {self.awaited}"
-        assert not self._contracts.breaches, sorted(self._contracts.breaches)
+        assert not self.contracts.breaches, sorted(self.contracts.breaches)
 
     async def until(self, what: str, holds: Callable[[], object], seconds: float = inf) -> None:
         deadline = self.scheduler.now + seconds
@@ -118,6 +118,6 @@ class World(Simulation):
         member.traps.before_step("send")
         receiver = member.shm.names[frame[2]]
         self.trace.message(member, sender.name, receiver, message, frame)
-        self._contracts.sent(receiver, message)
+        self.contracts.sent(receiver, message)
         member.cluster.messages.sent(member, sender.name, receiver, message)
         return member.traps.alter(receiver, message, frame)

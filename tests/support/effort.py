@@ -33,22 +33,6 @@ def record(count: int, unit: str) -> None:
     _amounts[unit] = count
 
 
-@pytest.fixture(params=[False, pytest.param(True, marks=pytest.mark.slow)], ids=["any", "strict"])
-def is_strict(request: pytest.FixtureRequest) -> bool:
-    """Gives a test a `slow` variant, for counts that overload changes, such as of elections."""
-    return bool(request.param)
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Keep only the strict variant of a case that is `slow` anyway."""
-
-    def is_redundant(item: pytest.Item) -> bool:
-        is_lenient = hasattr(item, "callspec") and item.callspec.params.get("is_strict") is False
-        return is_lenient and item.get_closest_marker("slow") is not None
-
-    items[:] = [item for item in items if not is_redundant(item)]
-
-
 def pytest_runtest_teardown(item: pytest.Item) -> None:
     item.user_properties += [(PROPERTY_PREFIX + unit, count) for unit, count in _amounts.items()]
     _amounts.clear()

@@ -1,14 +1,24 @@
-"""Splits seeded test cases between the default run and the long CI run."""
+"""Divides seeded test cases among the default suite, CI and `make verify`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import pytest
+
+from tests.support.repeating import SEED
+
+FRESH: Final = int(SEED)
+"""The seed of `slow` tests. It differs in each run, unless TROUPED_TEST_SEED is set."""
 
 
 def some(seeds: Sequence[int], count: int) -> list[Any]:
     """Return the seeds as pytest parameters, with all but the first `count` marked `long`."""
     rest = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[count:]]
     return [*seeds[:count], *rest]
+
+
+def fresh(count: int) -> range:
+    """Return seeds for a `slow` test."""
+    return range(FRESH, FRESH + count)

@@ -18,7 +18,7 @@ from tests.compat.differential.compare import (
     same_but_for_ties,
 )
 from tests.compat.differential.workload import Workload
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.ways.endpoints import WAYS, Way, each_way, endpoint_of
 from tests.support.ways.tiny_thresholds import THRESHOLDS, shrunk_code
 from trouped.etcdpb import rpc_pb2 as pb
@@ -53,7 +53,7 @@ def test_every_answer_is_etcds(tmp_path: Path, way: Way) -> None:
 @needs_etcd
 @pytest.mark.e2e
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "way"), list(enumerate(WAYS, 1)), ids=str)
+@pytest.mark.parametrize(("seed", "way"), list(enumerate(WAYS, seeds.FRESH)), ids=str)
 def test_every_answer_is_etcds_in_a_long_run(tmp_path: Path, seed: int, way: Way) -> None:
     run(tmp_path, way, seed, effort.scaled(REQUESTS_SLOW, "requests"))
 

@@ -17,6 +17,7 @@ COMMITS: Final = {
     "0.3": "c48c0bf",
     "0.4": "2a5d382",
     "0.5": "08fccc6",
+    "0.6": "f509c89",
 }
 WITH_BACKUP: Final = tuple(COMMITS)[2:]
 """The releases that have a continuous backup."""
@@ -34,13 +35,7 @@ def unavailable(reason: str) -> NoReturn:
 
 def samples(version: str) -> Path:
     """Return the directory with a release's archived data and the responses recorded from it."""
-    released = Path(os.environ.get("TROUPED_RELEASED", ROOT.parent / "shared" / "released"))
-    if released == Path("none"):
-        pytest.skip("TROUPED_RELEASED=none: the samples are not in the repository")
-    folder = released / COMMITS[version]
-    if not folder.is_dir():
-        unavailable(f"no data of release {version} in {folder}: set TROUPED_RELEASED")
-    return folder
+    return ROOT / "tests/testdata/released" / version
 
 
 def install(version: str, folder: Path) -> str:

@@ -15,7 +15,7 @@ from trouped.pytest_trouped.member import trouped_binary
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
-@pytest.mark.parametrize("version", ["0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("version", ["0.3", "0.4", "0.5", "0.6"])
 def test_migration_goes_on_through_a_rolling_upgrade_and_a_downgrade(
     released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:

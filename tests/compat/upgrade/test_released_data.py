@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import lzma
 import re
 import shutil
 import socket
@@ -42,7 +43,7 @@ def unpack(version: str, kind: str, directory: Path) -> dict[str, Any]:
         archive.extractall(
             directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {})
         )
-    return json.loads((samples(version) / f"{kind}.json").read_text())
+    return json.loads(lzma.decompress((samples(version) / f"{kind}.json.xz").read_bytes()))
 
 
 def members(version: str, kind: str, directory: Path) -> tuple[list[Copy], dict[str, Any]]:

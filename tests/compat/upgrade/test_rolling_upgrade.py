@@ -87,6 +87,9 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         ("0.5", "plaintext"),
         ("0.5", "tls"),
         pytest.param("0.5", "keys", marks=pytest.mark.slow),
+        ("0.6", "plaintext"),
+        ("0.6", "tls"),
+        pytest.param("0.6", "keys", marks=pytest.mark.slow),
     ],
 )
 def test_upgrade_and_downgrade_under_load_lose_nothing(

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from tests.compat.upgrade.releases import COMMITS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -14,7 +15,7 @@ EVERYTHING = pb.RangeRequest(key=b"0", range_end=b"a", serializable=True)
 
 
 @pytest.mark.parametrize("old", ["sender", "receiver"])
-@pytest.mark.parametrize("version", ["0.1", "0.2", "0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("version", COMMITS)
 def test_a_new_member_gets_a_snapshot(released, tmp_path, version, old):
     cluster = Cluster(tmp_path, 1, flags=["--snapshot-count=10", "--snapshot-catchup-entries=1"])
     (leader,) = cluster.members

@@ -65,15 +65,14 @@ def test_a_tls_load_presents_its_client_certificate(tmp_path: Path) -> None:
         assert result.failed == 0
 
 
-def test_a_timed_load_counts_what_was_answered_in_its_window(is_strict: bool) -> None:
+def test_a_timed_load_counts_what_was_answered_in_its_window() -> None:
     with TinyServer() as server:
         result = run_here(server, "--seconds", "0.3", "--warmup", "0.1", "--in-flight", "4")
 
         asked = server.paths[PUT_PATH]
         assert asked - 4 <= result.all_ops <= asked
         assert result.ops_per_second == pytest.approx(result.ops / result.seconds, rel=0.01)
-        if is_strict:
-            assert 0 < result.ops < asked
+        assert 0 < result.ops < asked
 
 
 def test_a_fill_puts_every_key_once() -> None:
@@ -120,7 +119,7 @@ def test_a_lost_connection_makes_its_open_calls_errors_and_ends_the_load() -> No
         assert result.errors == {"connection lost": 1}
 
 
-def test_a_stall_delays_every_put_that_was_due_in_it(is_strict: bool, figure: Figure) -> None:
+def test_a_stall_delays_every_put_that_was_due_in_it(figure: Figure) -> None:
     # A closed loop would see one slow put; the schedule sees all that were due meanwhile.
     with TinyServer(stall_at=20, stall_seconds=0.4) as server:
         result = run_here(
@@ -135,9 +134,8 @@ def test_a_stall_delays_every_put_that_was_due_in_it(is_strict: bool, figure: Fi
         worst = max(result.timeline, key=lambda each: each[2])
         assert worst[2] == pytest.approx(result.max, abs=0.001)
         assert shown <= result.all_ops
-        if is_strict:
-            assert result.max >= 390
-            assert result.p90 > 200  # 80 of 200 were due in the stall
+        assert result.max >= 390
+        assert result.p90 > 200  # 80 of 200 were due in the stall
         figure("p50, ms", result.p50, 200)
         due = 200 * result.seconds
         # None is left out because the server was slow. One may be due at each end.

@@ -86,7 +86,7 @@ def test_a_fill_puts_every_file_once(site: Site) -> None:
     assert {(method, len(body)) for method, _, body in site.asked} == {("PUT", len("value=") + 9)}
 
 
-def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site, is_strict: bool) -> None:
+def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site) -> None:
     site.asked.clear()
     result = run(site, "--op", "v2-get", "--seconds", "0.2", "--warmup", "0.1", "--in-flight", "3")
 
@@ -94,8 +94,7 @@ def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site, is_stri
     assert {method for method, _, _ in site.asked} <= {"GET"}
     assert result.all_ops == asked
     assert not result.ops or 0 < result.p50 <= result.max
-    if is_strict:
-        assert 0 < result.ops < result.all_ops
+    assert 0 < result.ops < result.all_ops
 
 
 @pytest.mark.long

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import resource
 import socket
 import struct
 import time
@@ -19,6 +20,8 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.support.figures import Figure
+from tests.support.lease.leases import grant, left
+from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
@@ -205,3 +208,26 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
     assert not load.errors
     assert (cluster.leader(), cluster.term()) == (leader, term)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first_bytes", [b"", b"\xff" + bytes(8) + b"\x7f"], ids=["silent", "zmtp"])
+def test_idle_connections_to_the_peer_port_do_not_exhaust_descriptors(
+    tmp_path: Path, first_bytes: bytes
+) -> None:
+    with Cluster(tmp_path) as cluster, contextlib.ExitStack() as connections:
+        leader = cluster.leader()
+        resource.prlimit(leader.actor("zygote"), resource.RLIMIT_NOFILE, (256, 256))
+        killed = cluster.kill_actor(leader, "transport")
+        eventually(lambda: leader.actors().get("transport", killed) != killed, "a new transport")
+        transport = leader.actor("transport")
+        assert resource.prlimit(transport, resource.RLIMIT_NOFILE) == (256, 256)
+
+        for _ in range(300):
+            idle = socket.create_connection(("127.0.0.1", leader.peer_port), timeout=60)
+            connections.enter_context(idle).sendall(first_bytes)
+        idle.recv(1)  # the transport has accepted them all
+        client = cluster.client(cluster.others(leader)[0])
+
+        assert left(client, grant(client, 600)).grantedTTL == 600
+        assert leader.actor("transport") == transport

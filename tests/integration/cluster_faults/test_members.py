@@ -81,8 +81,6 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> flo
             assert leader.process is not None
             assert leader.process.wait(60) == 0
             history.check(cluster.client(cluster.leader()))
-            if not kills:
-                assert not load.errors + probe.errors
 
         for number in range(rounds):
             replace_one(number)

@@ -1,14 +1,7 @@
 """Full partitions, one-way partitions and packet loss, with members in network namespaces.
 
-The history of the clients at all members must stay linearizable. After healing, the cluster must
-recover within a few election timeouts, and an isolated member must not have raised the term
-(pre-vote).
-
-Some new terms are expected. A leader that loses its quorum steps down, and its successor starts a
-new term, or a few if the vote is split. Any other member that loses contact with the leader is
-denied its pre-vote by the majority, so an isolated follower, a one-way partition or a bridge causes
-no new term. Under packet loss a majority may miss the leader, so there may be an election in each
-election timeout.
+The history of the clients at all members must stay linearizable, and the cluster must recover after
+healing. tests/sim/scenarios/steady_leader.py counts the elections that these faults cause.
 """
 
 from __future__ import annotations
@@ -21,12 +14,12 @@ from random import Random
 
 import pytest
 
+from tests.support import seeds
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.healing import (
     ROUNDS_SLOW,
-    SPLIT_TERMS,
-    Rounds,
     healed_after,
+    report_recoveries,
     whole,
 )
 from tests.support.cluster_faults.history import History
@@ -41,7 +34,6 @@ pytestmark = pytest.mark.e2e
 
 CLIENTS = 6
 CALL_SECONDS = 1.0
-FAULT_SECONDS = 3 * ELECTION_SECONDS
 ROUND_TIMEOUTS_MAX = 4
 LOSS = 0.5
 
@@ -125,10 +117,10 @@ def heal(divided: PartitionedCluster, probe: Probe) -> float:
 
 
 def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(
-    divided: PartitionedCluster, is_strict: bool, figure: Figure
+    divided: PartitionedCluster, figure: Figure
 ) -> None:
     cluster = divided.cluster
-    leader, term = cluster.leader(), cluster.term()
+    leader = cluster.leader()
 
     with under_load(divided) as probe:
         divided.isolate(leader)
@@ -138,161 +130,62 @@ def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(
         healed = heal(divided, probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after healing")  # noqa: T201
-    if is_strict:
-        assert cluster.leader() is not leader
-        assert cluster.term() <= term + SPLIT_TERMS
     figure("recovery, s", healed, 4 * ELECTION_SECONDS)
 
 
-@pytest.mark.slow
-def test_an_isolated_follower_drives_no_term_up(
-    divided: PartitionedCluster, figure: Figure
-) -> None:
-    cluster = divided.cluster
-    leader, term = cluster.leader(), cluster.term()
-
-    with under_load(divided) as probe:
-        begun = time.monotonic()
-        divided.isolate(cluster.others(leader)[0])
-        time.sleep(FAULT_SECONDS)
-        gap = probe.longest_gap(begun, time.monotonic())
-        healed = heal(divided, probe)
-
-    print(f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after healing")  # noqa: T201
-    assert cluster.leader() is leader
-    assert cluster.term() == term
-    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
-    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
-
-
-@pytest.mark.slow
-def test_bridge_partition_keeps_the_cluster_serving(
-    divided: PartitionedCluster, figure: Figure
-) -> None:
-    cluster = divided.cluster
-    leader = cluster.leader()
-    bridge, other = cluster.others(leader)
-    term = cluster.term()
-
-    with under_load(divided) as probe:
-        begun = time.monotonic()
-        divided.network.cut(divided.number(leader), divided.number(other))
-        time.sleep(FAULT_SECONDS)
-        probe.wait_after(time.monotonic())
-        gap = probe.longest_gap(begun, time.monotonic())
-        healed = heal(divided, probe)
-
-    print(  # noqa: T201
-        f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after healing, "
-        f"{cluster.term() - term} terms, {bridge.name} between"
-    )
-    assert cluster.term() == term  # check-quorum and leases: the bridge knows a leader
-    figure("longest pause of writes, s", gap, ELECTION_SECONDS)
-    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
-
-
-@pytest.mark.slow
-def test_leader_that_cannot_send_is_replaced(divided: PartitionedCluster, figure: Figure) -> None:
-    cluster = divided.cluster
-    leader = cluster.leader()
-    term = cluster.term()
-
-    with under_load(divided) as probe:
-        for other in cluster.others(leader):
-            divided.network.drop(divided.number(other), divided.number(leader))
-        without = probe.wait_after(time.monotonic())
-        cluster.wait_for(lambda: cluster.leads_without(leader), "a new leader")
-        healed = heal(divided, probe)
-
-    print(  # noqa: T201
-        f"next write {without:.2f} s, whole {healed:.2f} s after healing, "
-        f"{cluster.term() - term} terms"
-    )
-    assert cluster.term() <= term + SPLIT_TERMS
-    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
-
-
-@pytest.mark.slow
-def test_half_the_packets_lost_only_slow_it_down(
-    divided: PartitionedCluster, figure: Figure
-) -> None:
-    cluster = divided.cluster
-    term = cluster.term()
-
-    with under_load(divided) as probe:
-        divided.network.lose(LOSS)
-        time.sleep(2 * FAULT_SECONDS)
-        healed = heal(divided, probe)
-
-    written = len(probe.acknowledged)
-    print(  # noqa: T201
-        f"{written} probes written, whole {healed:.2f} s after healing, "
-        f"{cluster.term() - term} terms"
-    )
-    assert written
-    assert cluster.term() - term <= SPLIT_TERMS * 2 * FAULT_SECONDS / ELECTION_SECONDS
-    figure("recovery, s", healed, 4 * ELECTION_SECONDS)
-
-
-# Each fault returns how many new terms it may cause in one round, as explained at the top.
-
-
-def isolate_leader(divided: PartitionedCluster, _: Random) -> int:
+def isolate_leader(divided: PartitionedCluster, _: Random) -> None:
     divided.isolate(divided.cluster.leader())
-    return SPLIT_TERMS
 
 
-def isolate_follower(divided: PartitionedCluster, chance: Random) -> int:
+def isolate_follower(divided: PartitionedCluster, chance: Random) -> None:
     divided.isolate(chance.choice(divided.cluster.followers()))
-    return 0
 
 
-def bridge(divided: PartitionedCluster, chance: Random) -> int:
+def bridge(divided: PartitionedCluster, chance: Random) -> None:
     divided.network.cut(*chance.sample(range(3), 2))
-    return 0
 
 
-def one_way(divided: PartitionedCluster, chance: Random) -> int:
+def one_way(divided: PartitionedCluster, chance: Random) -> None:
     divided.network.drop(*chance.sample(range(3), 2))
-    return 0
 
 
-def deaf(divided: PartitionedCluster, chance: Random) -> int:
+def deaf(divided: PartitionedCluster, chance: Random) -> None:
     """Block all inbound traffic of one member."""
     victim = chance.randrange(3)
-    leads = divided.number(divided.cluster.leader()) == victim
     for sender in {0, 1, 2} - {victim}:
         divided.network.drop(victim, sender)
-    return SPLIT_TERMS if leads else 0
 
 
-def isolate_all(divided: PartitionedCluster, _: Random) -> int:
+def mute_leader(divided: PartitionedCluster, _: Random) -> None:
+    leader = divided.number(divided.cluster.leader())
+    for receiver in {0, 1, 2} - {leader}:
+        divided.network.drop(receiver, leader)
+
+
+def isolate_all(divided: PartitionedCluster, _: Random) -> None:
     divided.network.split((0,), (1,), (2,))
-    return SPLIT_TERMS
 
 
-def lossy(divided: PartitionedCluster, chance: Random) -> int:
+def lossy(divided: PartitionedCluster, chance: Random) -> None:
     divided.network.lose(chance.uniform(0.1, LOSS))
-    return SPLIT_TERMS * ROUND_TIMEOUTS_MAX
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "fault", [isolate_leader, isolate_follower, bridge, one_way, deaf, isolate_all, lossy]
+    "fault",
+    [isolate_leader, isolate_follower, bridge, one_way, deaf, mute_leader, isolate_all, lossy],
 )
-def test_rounds_of_a_fault_heal_without_needless_elections(
-    divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], int], figure: Figure
+def test_rounds_of_a_fault_heal(
+    divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], None], figure: Figure
 ) -> None:
-    chance, rounds = Random(7), Rounds()
+    chance, recoveries = Random(seeds.FRESH), []
     for number in range(ROUNDS_SLOW):
         with under_load(divided, seed=number, interval=PROBE_SECONDS) as probe:
-            term = divided.cluster.term()
-            needed = fault(divided, chance)
+            fault(divided, chance)
             time.sleep(chance.uniform(1, ROUND_TIMEOUTS_MAX) * ELECTION_SECONDS)
-            rounds.healed.append(heal(divided, probe))
-            rounds.terms.append((divided.cluster.term() - term, needed))
+            recoveries.append(heal(divided, probe))
 
-    rounds.check(fault.__name__, figure)
+    report_recoveries(recoveries, figure)
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.support import seeds
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import MANAGED, WAIT_SECONDS, ids
 from tests.support.durability.damage import checkpointed, flip
@@ -112,6 +113,6 @@ def test_a_few_bit_flips(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds.fresh(20))
 def test_many_bit_flips(tmp_path: Path, seed: int) -> None:
     run_flips(tmp_path, seed, scaled(10, "bit flips"))

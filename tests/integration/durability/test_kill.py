@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.actors.names import CHILDREN
 from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.durability.load import LostWriteError, Record, Writers, rounds, verify, write
@@ -108,7 +108,7 @@ def test_acknowledged_writes_survive_member_kills(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_acknowledged_writes_survive_many_member_kills(tmp_path: Path) -> None:
-    kill_member(tmp_path, ROUNDS_SLOW, seed=2)
+    kill_member(tmp_path, ROUNDS_SLOW, seed=seeds.FRESH)
     effort.record(ROUNDS_SLOW, "kills")
 
 
@@ -119,7 +119,7 @@ def test_acknowledged_writes_survive_actor_kills(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_acknowledged_writes_survive_many_kills_of_every_actor(tmp_path: Path) -> None:
-    kill_actors(tmp_path, CHILDREN, ROUNDS_SLOW, seed=4)
+    kill_actors(tmp_path, CHILDREN, ROUNDS_SLOW, seed=seeds.FRESH)
     effort.record(len(CHILDREN) * ROUNDS_SLOW, "kills")
 
 
@@ -132,8 +132,10 @@ def test_single_client_writes_survive_kills(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_single_client_writes_survive_many_kills(tmp_path: Path) -> None:
-    kill_member(tmp_path / "a", ROUNDS_SLOW, seed=7, writers=1)
-    kill_actors(tmp_path / "b", ["raft-node", "applier", "gateway-0"], ROUNDS_SLOW, 8, writers=1)
+    kill_member(tmp_path / "a", ROUNDS_SLOW, seed=seeds.FRESH, writers=1)
+    kill_actors(
+        tmp_path / "b", ["raft-node", "applier", "gateway-0"], ROUNDS_SLOW, seeds.FRESH, writers=1
+    )
     effort.record(4 * ROUNDS_SLOW, "kills")
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.durability.image import States, Truth, revision_of, verdict
 from tests.support.durability.recorded import FLAGS, SCALE, record_life
 from tests.support.storage.power import Disk
@@ -143,7 +143,7 @@ def test_every_image_starts_with_all_that_was_acknowledged(life: Life, image: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds.fresh(2))
 def test_many_images_of_longer_runs(tmp_path: Path, image: Path, seed: int) -> None:
     life = record_run(tmp_path, SECONDS_SLOW, seed=100 + 10 * seed)
 

@@ -16,11 +16,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.answers import check_ok
+from tests.support.cluster import Cluster
+from tests.support.cluster_faults.restores import restore, save
 from tests.support.figures import Figure
 from tests.support.volumes import fill, tmpfs
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
 from trouped.pytest_trouped.member import Member
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.wal.log import SEGMENT_BYTES
 
 pytestmark = pytest.mark.e2e
@@ -446,3 +449,16 @@ def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
         assert refused(other) == 1
 
         assert "address already in use" in other.log
+
+
+@pytest.mark.long
+def test_a_restore_without_wal_dir_is_not_combined_with_the_old_raft_log(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=[f"--wal-dir={tmp_path / 'wal'}"]) as cluster:
+        (member,) = cluster.members
+        save(cluster)
+        restore(cluster, member)
+
+        member.spawn()
+
+        assert member.process.wait(60) == STORAGE_EXIT_CODE
+        assert "--wal-dir has another" in member.log

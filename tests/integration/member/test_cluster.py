@@ -118,10 +118,9 @@ def test_an_alarm_raised_at_one_member_is_seen_at_all_and_cleared_at_another(
 
 
 def test_a_stopping_leader_transfers_leadership_and_restarts_from_its_data(
-    cluster: Cluster, is_strict: bool, figure: Figure
+    cluster: Cluster, figure: Figure
 ) -> None:
     leader = cluster.leader()
-    term = cluster.term()
     assert leader.process is not None
 
     began = time.monotonic()
@@ -134,8 +133,6 @@ def test_a_stopping_leader_transfers_leadership_and_restarts_from_its_data(
     cluster.wait_ready()
 
     assert cluster.client(leader).get(b"key") == b"without"
-    if is_strict:
-        assert cluster.term() == term + 1
     figure("stop, s", stopped, 1.5)
     # There was no election timeout to wait for.
     figure("time to a new leader, s", waited, 0.5)

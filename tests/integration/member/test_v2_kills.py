@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.timing import FAST
 from tests.support.figures import Figure
@@ -138,7 +138,7 @@ def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: F
 
 @pytest.mark.slow
 def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
-    rng = Random(1)
+    rng = Random(seeds.FRESH)
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:
         workload = Workload(cluster)
 

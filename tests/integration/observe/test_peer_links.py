@@ -11,8 +11,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.cluster import Cluster
+from tests.support.diagnosis.lab import doctor
 from tests.support.member.scrapes import scrape
 from tests.support.observe.chromium import Browser, chromium
+from tests.support.observe.cluster import overview_when
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.pytest_trouped.cluster import ClusterMember
@@ -107,3 +109,18 @@ def test_page_lists_peers_and_marks_unresponsive_ones(cluster: Cluster, browser:
 
     assert width <= 360
     assert browser.problems == []
+
+
+@pytest.mark.slow
+def test_a_distant_follower_serves_and_is_diagnosed(tmp_path) -> None:
+    with Cluster(tmp_path, flags=["--enable-faults", "--gateways=1"]) as cluster:
+        far, near = cluster.followers()
+        for peer in cluster.others(far):
+            far.faults.delay(peer, ms=900, seconds=300)
+
+        eventually(far.serves, "it serves")
+        overview_when(near, lambda found: not found["by_name"][far.name]["problem"], "it answers")
+        report = doctor("--endpoints", near.endpoint)
+
+        assert any(far.name in line and "served" in line for line in report["checked"]), report
+        assert report["verdict"]["severity"] != "critical"

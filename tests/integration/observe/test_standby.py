@@ -220,8 +220,9 @@ def test_many_clients_are_served_and_counted_once(
     figure("smaller share of the clients", least, crowd // 3, at_least=True)
 
 
+@pytest.mark.slow
 def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
-    member: Member, view: MemberView, metrics: str, is_strict: bool, figure: Figure
+    member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
     def work() -> list[int]:
         return [view.sample(name).handled_items for name in (GATEWAY, STANDBY)]
@@ -238,9 +239,8 @@ def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
         finally:
             os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
 
-    if is_strict:
-        assert after[0] - before[0] >= 20
-        assert after[1] == before[1]  # the applier sends nothing to a standby without clients
+    assert after[0] - before[0] >= 20
+    assert after[1] == before[1]  # the applier sends nothing to a standby without clients
     # Less than it takes to detect a stalled gateway.
     figure("slowest scrape, s", max(scraped), 0.25)
 

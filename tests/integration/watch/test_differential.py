@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.watch.streams import Watches
 from tests.support.watch.workload import Driver, EtcdDriver, WatcherLog, Workload
 from tests.support.ways.endpoints import Way, each_way, endpoint_of
@@ -182,7 +182,7 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 2 + effort.scaled(10)))
+@pytest.mark.parametrize("seed", seeds.fresh(effort.scaled(10)))
 def test_long_runs_match_etcd(tmp_path: Path, seed: int) -> None:
     watchers, events = compare(tmp_path, Way("grpc", is_tiny=seed % 2 == 1), seed, 600, 1500)
 

@@ -1,4 +1,8 @@
-"""Notes each use of a message, slot or file that the actor's contract does not declare."""
+"""Compares what actors send, read and write with their contracts.
+
+A use that is not declared fails its run. A declared slot that none of CI's seeds reads fails
+those seeds together: some part of the actor is then not connected to its input.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,24 @@ from trouped.storage.fs.quarantine import Cause
 from trouped.transport.local.streams import Hello, Welcome
 
 
+def declared_reads() -> set[str]:
+    return {
+        f"{actor} reads {name} of {owner}"
+        for actor, contract in CONTRACTS.items()
+        for owner, names in contract.reads_slots.items()
+        for name in names.split()
+    }
+
+
 class ContractCheck:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self.breaches: set[str] = set()
+        self._breaches: set[str] = set()
+        self.reads: set[str] = set()
+
+    @property
+    def breaches(self) -> set[str]:
+        return self._breaches | (self.reads - declared_reads())
 
     @property
     def _actor(self) -> str:
@@ -27,20 +45,16 @@ class ContractCheck:
     def sent(self, receiver: str, message: object) -> None:
         declared = CONTRACTS[self._actor].sends.get(kind(receiver), ())
         if type(message) not in (Hello, Welcome, *declared):
-            self.breaches.add(f"{self._actor} sends {type(message).__name__} to {receiver}")
+            self._breaches.add(f"{self._actor} sends {type(message).__name__} to {receiver}")
 
     def shared_slots(self, owner: str, cells: memoryview):
         """Implement `Environment.shared_slots`."""
         actor = self._actor
         if actor in ("", owner):
             return cells.toreadonly()
-        declared = CONTRACTS[actor].reads_slots.get(kind(owner), "").split()
-        undeclared = {
-            cell: f"{actor} reads {name} of {kind(owner)}"
-            for cell, name in slot_names(kind(owner)).items()
-            if name not in declared
-        }
-        return _CheckedSlots(cells, undeclared, self.breaches)
+        slots = slot_names(kind(owner)).items()
+        texts = {cell: f"{actor} reads {name} of {kind(owner)}" for cell, name in slots}
+        return _NotedSlots(cells, texts, self.reads)
 
     def audit(self, event: str, arguments: tuple) -> None:
         """An audit hook of Python."""
@@ -55,14 +69,14 @@ class ContractCheck:
         contract = CONTRACTS[actor]
         declared = contract.writes_files.split() + ([] if writes else contract.reads_files.split())
         if not any(fnmatch(found[1], pattern) for pattern in declared):
-            self.breaches.add(f"{actor} {'writes' if writes else 'reads'} the file {found[1]}")
+            self._breaches.add(f"{actor} {'writes' if writes else 'reads'} the file {found[1]}")
 
 
-class _CheckedSlots:
-    def __init__(self, cells: memoryview, undeclared: dict[int, str], breaches: set[str]) -> None:
-        self._cells, self._undeclared, self._breaches = cells, undeclared, breaches
+class _NotedSlots:
+    def __init__(self, cells: memoryview, texts: dict[int, str], reads: set[str]) -> None:
+        self._cells, self._texts, self._reads = cells, texts, reads
 
     def __getitem__(self, cell):
-        if breach := self._undeclared.get(cell.start if type(cell) is slice else cell):
-            self._breaches.add(breach)
+        if text := self._texts.pop(cell.start if type(cell) is slice else cell, None):
+            self._reads.add(text)
         return self._cells[cell]

@@ -59,6 +59,7 @@ class History(MemoryStore):
         """Whether members begin with different hashes of the same data."""
         self._states = {0: _state_of(self.machine)}
         self._values: set[bytes] = set()
+        self._earlier_voters: tuple[int, ...] = ()
 
     def begin_at(self, database: Path) -> None:
         """Begin with the live keys of a restored database."""
@@ -71,6 +72,14 @@ class History(MemoryStore):
         self.machine.reload()
         self.first_revision = self.machine.revision
         self._states = {self.machine.applied_index: _state_of(self.machine)}
+
+    def fork(self, original: History) -> None:
+        """Begin with the entries that another cluster has committed."""
+        for index, entry in original.entries.items():
+            self.entries[index] = entry
+            apply_entry(self.machine, index, *entry)
+            self.machine.flush()
+            self._states[index] = _state_of(self.machine)
 
     @property
     def rehashed_at(self) -> int:
@@ -93,8 +102,13 @@ class History(MemoryStore):
                 self.revoked_at[lease] = self._cluster.scheduler.now
 
     def _apply(self, index: int, term: int, kind: int, data: bytes) -> None:
+        voters = self.machine.conf_state.voters
+        # The initial members are committed without a quorum, as is all that a forced member has.
+        if term > 1 and not self._cluster.plan.flags.get("force-new-cluster"):
+            # A leader counts the earlier voters until it has applied the change itself.
+            self._cluster.raft.applying(index, term, (voters, self._earlier_voters))
         if kind != EntryType.NORMAL:
-            self.membership_index = index
+            self.membership_index, self._earlier_voters = index, voters
             self._check_change(decode_member_change(decode(kind, data).context))
         apply_entry(self.machine, index, term, kind, data)
         self.machine.flush()
@@ -104,7 +118,7 @@ class History(MemoryStore):
         state = self._data.state
         if change.request:
             assert change.after == state.past.newest, f"{change} was meant for other members"
-            check_member_change(state.members, state.past, change, learners_max=1)
+            check_member_change(state.members, state.past, change, learners_max=2)
         elif change.kind == "remove":
             has_data = change.member.id in [member.id for member in self._cluster.members]
             assert not has_data, "--force-new-cluster removes a member that has data"

@@ -2,13 +2,14 @@
 
 Election safety, leader append-only, log matching and leader completeness come from figure 3 of the
 Raft paper; history.py checks state machine safety. In addition, a vote or an acknowledgement is
-sent only after its sync, and survives every crash.
+sent only after its sync, and survives every crash. No member applies an entry that a majority has
+not synced.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from trouped.actors.raft_node.recovery import Recovered
@@ -29,6 +30,8 @@ class RaftCheck:
         self._entries: dict[tuple[int, int], tuple[int, bytes, int]] = {}
         self._committed: dict[int, tuple[int, int]] = {}
         """By term: the index and term of the last entry that a node in that term has committed."""
+        self._synced: dict[tuple[int, int], set[int]] = defaultdict(set)
+        """By index and term: the members that have ever had the entry on disk."""
         self._votes: dict[object, dict[int, int]] = defaultdict(dict)  # by term
         self._acks: dict[object, dict[int, int]] = defaultdict(dict)  # terms by index
         self._leader_logs: dict[int, tuple[int, int]] = {}  # the last and commit index, by term
@@ -77,12 +80,25 @@ class RaftCheck:
             assert known == fact, f"logs do not match at entry {entry.index} of term {entry.term}"
             previous_term = entry.term
 
+    def synced(self, member: Member, first_index: int) -> None:
+        log = member.node.raft.log
+        for index in range(max(first_index, log.first_index), member.node.durable_index + 1):
+            self._synced[index, log.term(index)].add(member.id)
+
+    def applying(self, index: int, term: int, electorates: Iterable[Sequence[int]]) -> None:
+        holders = self._synced[index, term]
+        is_durable = any(2 * len(holders.intersection(one)) > len(one) for one in electorates)
+        assert is_durable, f"entry {index} is applied before a majority has synced it"
+
     def sending(self, member: Member, message: Message) -> None:
         for entry in message.entries if isinstance(message, MsgApp) else ():
             self.crossings[member, message.to, (entry.index, entry.term)] += 1
         node = member.node
-        if isinstance(message, MsgApp) and message.commit > node.raft.log.committed:
-            _check_early_commit(member, message)
+        if getattr(message, "commit", 0) > node.raft.log.committed:
+            member.world.counts["early commit"] += 1
+            # A majority's sync does not commit an entry of an earlier term (Raft paper, 5.4.2).
+            is_own = node.raft.log.term(message.commit) == message.term
+            assert is_own or node.raft.term > message.term, "an earlier term commits early"
         if isinstance(message, MsgVoteResp) and not message.reject:
             first = self._votes[_promiser(member)].setdefault(message.term, message.to)
             assert first == message.to, f"a second vote in term {message.term}"
@@ -118,15 +134,6 @@ class RaftCheck:
             member.world.note("log resumed behind its beginning", member)
         if recovered.stored.snapshot.metadata.index > member.applied_index > 0:
             member.world.note("log ahead of the database at start", member)
-
-
-def _check_early_commit(leader: Member, message: MsgApp) -> None:
-    leader.world.counts["early commit"] += 1
-    raft = leader.node.raft
-    if raft.term == message.term:  # or else it was deposed while the message was queued
-        assert message.commit <= leader.node.durable_index, "a commit before the leader's sync"
-        assert raft.log.term(message.commit) == raft.term, "an earlier term commits early"
-        assert raft.tracker.is_quorum({raft.id, message.to}), "an early commit without a quorum"
 
 
 def _promiser(member: Member) -> object:

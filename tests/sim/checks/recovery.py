@@ -87,6 +87,10 @@ class Recovery:
             while not await self._serves(Client(cluster, "checker", member=member)):
                 await asyncio.sleep(1.0)
         index = machine.applied_index
+        for learner in () if cluster.copies.tainted else cluster.learners:
+            await self._world.until(
+                "the learner catches up", lambda one=learner: one.applied_index >= index
+            )
         compacted, durable = machine.compact_revision, SnapshotterMetric.DURABLE_INDEX
         await self._until("pruning ends", all, lambda one: one.applier.pruned_to >= compacted)
         await self._until(

@@ -15,7 +15,8 @@ from trouped.actors.simulated.network import Link
 
 def links_around(*side: Member) -> list[Link]:
     """Return the links between some members and the rest, in both directions."""
-    links, rest = side[0].world.network.links, side[0].cluster.members
+    cluster = side[0].cluster
+    links, rest = cluster.world.network.links, cluster.members + cluster.learners
     pairs = [(a.machine.address, b.machine.address) for a in side for b in rest if b not in side]
     return [links[route] for pair in pairs for route in (pair, pair[::-1])]
 

@@ -65,9 +65,10 @@ async def lose_power(member: Member) -> None:
 
 
 async def lose_all_power(member: Member) -> None:
-    for one in member.cluster.members:
+    everyone = member.cluster.members + member.cluster.learners
+    for one in everyone:
         one.lose_power()
-    await asyncio.gather(*map(kill_member, member.cluster.members))
+    await asyncio.gather(*map(kill_member, everyone))
 
 
 async def step_time_of_day(member: Member) -> None:

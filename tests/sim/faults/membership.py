@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.sim.client import Client
+from tests.sim.cluster import Cluster
 from tests.sim.faults.nemesis import a_while
 from tests.sim.member import Member
 
@@ -48,6 +49,13 @@ async def add(member: Member, *, is_learner: bool = True) -> None:
     member.initial_cluster = member.cluster.peer_urls()
     member.flags["initial-cluster-state"], member.is_held = "existing", False
     member.start()
+
+
+async def add_permanent_learner(cluster: Cluster) -> Member:
+    await add(learner := cluster.new_member())
+    cluster.members.remove(learner)
+    cluster.learners.append(learner)
+    return learner
 
 
 async def promote(member: Member) -> None:

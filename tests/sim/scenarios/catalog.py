@@ -9,15 +9,22 @@ class Listing(NamedTuple):
     location: str
     """The module and the class."""
     seeds: int
-    """How many CI runs."""
+    """How many fresh seeds `make verify` runs."""
     events: tuple[str, ...] = ()
-    """Events that those seeds must reach, so that they cannot pass without testing anything."""
+    """Events that fresh seeds must reach, so that they cannot pass without testing anything."""
     allows_tiny: bool = True
     """Whether odd seeds have tiny thresholds, with which slow disks fall ever further behind."""
 
 
+CI_SEEDS = range(3)
 GENERAL_EVENTS = (
-    *("backup restored", "snapshot received", "snapshot recorded", "database fell back"),
+    *(
+        "learner added",
+        "backup restored",
+        "snapshot received",
+        "snapshot recorded",
+        "database fell back",
+    ),
     *("stopped by DivergedError", "stopped by WalCorruptError", "stopped by MemberRemovedError"),
     "refused with etcdserver: request timed out",
 )
@@ -42,6 +49,8 @@ SCENARIOS = {
     "follower-ahead": Listing(
         "early_commits:FollowerAhead", 2, ("early commit",), allows_tiny=False
     ),
+    "learner-first": Listing("early_commits:LearnerFirst", 3, ("early commit",)),
+    "backup-behind": Listing("early_commits:BackupBehind", 3, allows_tiny=False),
     "lost-read-index": Listing("early_commits:LostReadIndex", 2),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
     "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
@@ -54,6 +63,14 @@ SCENARIOS = {
     "shrinking": Listing("consensus:Shrinking", 8),
     "leader-stalls": Listing("stalls:LeaderStalls", 6, allows_tiny=False),
     "slow-disks": Listing("stalls:SlowDisks", 6, allows_tiny=False),
+    "stalled-actors": Listing("stalls:StalledActors", 3),
+    "stall-during-removal": Listing("stalls:StallDuringRemoval", 3),
+    "hung-follower": Listing("stalls:HungFollower", 3),
+    "steady-leader": Listing("steady_leader:SteadyLeader", 6, allows_tiny=False),
+    "failover": Listing("steady_leader:Failover", 6, allows_tiny=False),
+    "chosen-leader": Listing("placement:ChosenLeader", 3, allows_tiny=False),
+    "placement-off": Listing("placement:PlacementOff", 3),
+    "thin-link": Listing("placement:ThinLink", 3, allows_tiny=False),
     "uneven-sites": Listing("placement:UnevenSites", 10, (MOVED,), allows_tiny=False),
     "even-sites": Listing("placement:EvenSites", 4, allows_tiny=False),
     "wrong-data": Listing(
@@ -65,6 +82,13 @@ SCENARIOS = {
     ),
     "dispute": Listing("wrong_data:Dispute", 2),
     "stalemate": Listing("wrong_data:Stalemate", 2, ("dispute settled by the operator",)),
+    "lost-user": Listing("wrong_data:LostUser", 3),
+    "lone-founder": Listing("joins:LoneFounder", 3),
+    "admission": Listing("joins:Admission", 3),
+    "forced-elsewhere": Listing("mistakes:ForcedElsewhere", 3),
+    "restored-alone": Listing("histories:RestoredAlone", 3),
+    "forced-copy": Listing("histories:ForcedCopy", 3),
+    "old-lessor": Listing("timers:OldLessor", 3),
     "joins": Listing("joins:Joins", 8, ("LOG promoted this member to a voter",)),
     "founding": Listing("joins:Founding", 6),
     "protected-founding": Listing("joins:ProtectedFounding", 6),

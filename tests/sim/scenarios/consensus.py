@@ -49,6 +49,7 @@ class Storm(Scenario):
 
     sizes = (1, 3, 3, 3, 5)
     faults = (*Scenario.faults, links.bad_weather, campaign, *[machines.skew_clock] * 2)
+    learner_share = 0.25
 
     def workloads(self, cluster: Cluster) -> list:
         return workloads(cluster, [Keys, Keys, Keys, Operator])

@@ -14,6 +14,7 @@ from tests.sim.observed import Drive
 from tests.sim.scenarios.consensus import campaign, probers
 from tests.sim.scenarios.general import Scenario, workloads
 from tests.sim.workloads.keys import Keys
+from trouped.actors.simulated.disk import SYNC_SECONDS
 from trouped.kv.batch import encode_batch
 
 
@@ -52,6 +53,7 @@ class EarlyCommits(Scenario):
     """A short storm on long links and uneven disks, with writers and readers at every member."""
 
     sizes = (3,)
+    learner_share = 0.3
     faults = (
         power_cycle,
         power_cycle,
@@ -73,6 +75,21 @@ class EarlyCommits(Scenario):
         await asyncio.sleep(0.3)
         changes = [membership.grow_and_shrink] * (chance.random() < 0.05)
         await strike(cluster, self.draw_faults(1, 4) + changes, 0.8)
+
+
+class LearnerFirst(Scenario):
+    """A learner syncs each entry long before the followers. It is no part of a quorum."""
+
+    sizes = (3,)
+    learner_share = 1.0
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(2.0)
+        for follower in self.cluster.others(await self.cluster.await_leader()):
+            follower.volume.sync_seconds = 0.3
+        await asyncio.sleep(2.0)
+        for member in self.cluster.members:
+            member.volume.sync_seconds = SYNC_SECONDS
 
 
 class _Scripted(Scenario):
@@ -129,6 +146,28 @@ class FollowerAhead(_Scripted):
         seconds = self.cluster.scheduler.now - began
         assert seconds < 1.15 * self.ROUND_TRIP_SECONDS, f"a put has taken {seconds:.3f} s"
         return response.header.revision
+
+
+class BackupBehind(_Scripted):
+    """The leader's archiver stops without a write that a follower has answered. It must say so."""
+
+    async def begin(self) -> None:
+        self.cluster.plan.has_backup = True
+        await super().begin()
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(3.0)
+        cluster, leader = self.cluster, await self.cluster.await_leader()
+        client = Client(cluster, "client", member=self.chance.choice(cluster.others(leader)))
+        assert not leader.has_logged("the backup is behind")
+        with links.changed(all_links(cluster), delay_seconds=0.05):
+            put = asyncio.create_task(client.call("KV/Put", key=b"k"))
+            await asyncio.sleep(0.075)
+            with links.changed(links.links_around(leader)[1::2], is_cut=True):
+                await put
+                leader.command("archiver", cmd="stop")
+                await asyncio.sleep(0.8)
+                assert leader.has_logged("a follower may have acknowledged"), "a silent stop"
 
 
 class LostReadIndex(_Scripted):

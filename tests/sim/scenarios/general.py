@@ -12,7 +12,8 @@ from tests.sim.checks.recovery import NeedsForceError, Recovery
 from tests.sim.client import Client
 from tests.sim.cluster import Cluster
 from tests.sim.faults import clients, data, links, machines, membership
-from tests.sim.faults.nemesis import Fault, strike
+from tests.sim.faults.nemesis import Fault, inject, strike
+from tests.sim.member import Member
 from tests.sim.workloads.keys import Keys
 from tests.sim.workloads.leases import Leases
 from tests.sim.workloads.maintenance import Operator
@@ -33,6 +34,8 @@ class Scenario:
     """They override the drawn ones."""
     faults: tuple[Fault, ...] = machines.FAULTS + links.FAULTS
     seconds_max = 100.0
+    learner_share = 0.0
+    """The share of seeds that add a learner for good."""
 
     def __init__(self, world: World) -> None:
         self.world, self.chance = world, world.chance
@@ -52,6 +55,9 @@ class Scenario:
     async def begin(self) -> None:
         self.cluster.start()
         await self.cluster.write_through_all()
+        # Managed members would remove a learner that keeps them from replacing a voter.
+        if self.chance.random() < self.learner_share and not self.cluster.plan.manages_members:
+            self.world.note("learner added", await membership.add_permanent_learner(self.cluster))
 
     async def disturb(self) -> None:
         raise NotImplementedError
@@ -59,7 +65,15 @@ class Scenario:
     def draw_faults(self, least: int, most: int) -> list[Fault]:
         """Draw from only some kinds, since a rare bug may need one of them several times."""
         kinds = self.chance.sample(self.faults, self.chance.randint(2, len(self.faults)))
-        return self.chance.choices(kinds, k=self.chance.randint(least, most))
+        faults = self.chance.choices(kinds, k=self.chance.randint(least, most))
+        return faults + [_at(one, self.chance.choice(kinds)) for one in self.cluster.learners]
+
+
+def _at(victim: Member, fault: Fault) -> Fault:
+    async def redirect(_: Member) -> None:
+        await inject(fault, victim)
+
+    return redirect
 
 
 class General(Scenario):
@@ -67,6 +81,7 @@ class General(Scenario):
 
     sizes = (1, 3, 3, 3, 3, 3, 3, 5)
     faults = (*Scenario.faults, machines.fill_disk, machines.fill_disk)
+    learner_share = 0.4
 
     def draw_plan(self) -> plan.Plan:
         return plan.draw_with_features(self.chance, self.sizes, self.flags)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
@@ -13,11 +14,12 @@ from tests.sim.faults.nemesis import strike
 from tests.sim.member import Member
 from tests.sim.scenarios.consensus import WITHOUT_SNAPSHOTS, campaign
 from tests.sim.scenarios.general import Scenario, under_load
+from tests.sim.scenarios.joins import grow
 from tests.support.storage.database_driver import SqliteDriver
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
 from trouped.actors.shared import markers
 from trouped.etcdpb.rpc_pb2 import CompactionRequest, PutRequest
-from trouped.policy.origin.identity import EMPTY, UNKNOWN, forked
+from trouped.policy.origin.identity import EMPTY, FORKED, UNKNOWN, conflict, forked
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
@@ -163,3 +165,55 @@ class RestoredWithSnapshots(RestoredApart):
             "all members have a baseline",
             lambda: all(markers.load_baseline(one.data_dir) for one in self.cluster.members),
         )
+
+
+class RestoredAlone(Scenario):
+    """Empty managed members found no cluster beside one that was restored."""
+
+    sizes = (2, 3)
+    flags: ClassVar = {"manage-members": "true"}
+
+    async def run(self) -> None:
+        with closing(SqliteDriver(self.world.folder / "source")) as source:
+            backup = _save(source.directory, self.world.folder / "backup.db")
+        _restore(self.cluster, [backup] * self.cluster.plan.size)
+        _, *empty = self.cluster.members
+        for member in empty:
+            member.wipe()
+        self.cluster.start()
+        for member in empty:
+            await member.await_log("the members with data that answer (m1) have no leader")
+        await asyncio.sleep(10.0)
+        assert not any(member.id for member in empty), "an empty member has started"
+
+
+class ForcedCopy(Scenario):
+    """A joiner that is given a forced copy joins the copy, although the original still runs."""
+
+    sizes = (1,)
+    flags = RestoredAlone.flags
+
+    async def run(self) -> None:
+        await self.begin()
+        (original,) = self.cluster.members
+        await asyncio.sleep(3.0)
+        original.stop()
+        forced = Cluster(
+            self.world, replace(self.cluster.plan, flags=dict(self.cluster.plan.flags)), 2
+        )
+        (copy,) = forced.members
+        copy.mount(original.copy_volume())
+        forced.history.fork(self.cluster.history)
+        forced.plan.flags["force-new-cluster"] = "true"
+        copy.name, forced.initial_cluster = "copy", {"copy": copy.peer_url}
+        original.start()
+        copy.start()
+        await forced.write_through_all()
+
+        await grow(copy)
+        await forced.await_whole()
+
+        _, joiner = forced.members
+        assert read_origin(joiner.data_dir) == read_origin(copy.data_dir)
+        assert conflict(read_origin(copy.data_dir), read_origin(original.data_dir)) == FORKED
+        await self.cluster.write_through_all()

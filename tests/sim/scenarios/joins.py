@@ -112,3 +112,44 @@ class LostMajority(Scenario):
             await asyncio.sleep(self.chance.uniform(2.0, 5.0))
             assert not any(member.id for member in wiped), "a joiner started without a quorum"
             await inject(machines.kill_member, self.chance.choice(wiped))
+
+
+class LoneFounder(Scenario):
+    """A founder that has lost its disk joins the cluster that has grown from it."""
+
+    sizes = (1,)
+    flags = Joins.flags
+
+    async def disturb(self) -> None:
+        cluster, (founder,) = self.cluster, self.cluster.members
+        for _ in range(2):
+            await grow(founder)
+            await cluster.await_whole()
+        old_id = founder.id
+        await membership.replace(founder)
+        await self.world.until("it has a new ID", lambda: founder.id not in (0, old_id))
+
+
+class Admission(Scenario):
+    """Only --manage-members and the token of the cluster's first start admit a joiner."""
+
+    sizes = (1,)
+    flags: ClassVar = {"initial-cluster-token": "first"}
+
+    async def disturb(self) -> None:
+        (founder,) = self.cluster.members
+        await self._refuse({}, "runs without --manage-members")
+        self.cluster.plan.flags |= Joins.flags
+        founder.stop()
+        founder.flags["initial-cluster-token"] = "second"
+        founder.start()
+        await self._refuse({"initial-cluster-token": "second"}, "was not created with this member")
+        await grow(founder)
+
+    async def _refuse(self, flags: dict, reason: str) -> None:
+        joiner = self.cluster.new_member()
+        joiner.flags = Joins.flags | flags
+        joiner.start()
+        await joiner.await_log(reason)
+        joiner.hold()
+        assert len(self.cluster.history.machine.members) == 1, "a stranger was added"

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+from tests.sim.client import Client
 from tests.sim.cluster import Cluster
 from tests.sim.faults import machines, membership
 from tests.sim.faults.nemesis import Fault, inject
 from tests.sim.member import Member
-from tests.sim.scenarios.general import under_load, workloads
+from tests.sim.scenarios.general import Scenario, under_load, workloads
 from tests.sim.scenarios.joins import Joins, lose_disks
 from tests.sim.workloads.keys import Keys
 from trouped.policy.join.steps import SILENT_ELSEWHERE_ELECTIONS
@@ -165,3 +166,22 @@ class ForcedRecovery(Mistakes):
             member.start()
 
         await asyncio.gather(*map(restart, self.cluster.members))
+
+
+class ForcedElsewhere(Scenario):
+    """--force-new-cluster recovers from the data directory of another member."""
+
+    sizes = (2,)
+
+    async def run(self) -> None:
+        await self.begin()
+        first, second = self.cluster.members
+        first.hold()
+        second.mount(first.copy_volume())
+        self.cluster.members.remove(first)
+        for is_forced in ("true", "false"):
+            self.cluster.plan.flags["force-new-cluster"] = is_forced
+            second.stop()
+            second.start()
+            read = await Client(self.cluster, "client").insist("KV/Range", key=b"begin")
+            assert read.count == 1

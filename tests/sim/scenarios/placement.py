@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from itertools import combinations
 from typing import ClassVar
 
+from tests.sim.client import Client
 from tests.sim.faults.links import changed, links_around
 from tests.sim.member import Member
 from tests.sim.scenarios.general import Scenario, workloads
@@ -15,6 +16,7 @@ from trouped.actors.simulated.disk import SYNC_SECONDS
 
 SETTLE_SECONDS = 30.0
 STAY_SECONDS = 20.0
+MOVED = "another member would serve clients better"
 
 
 class UnevenSites(Scenario):
@@ -113,3 +115,72 @@ class EvenSites(UnevenSites):
         assert cluster.raft.last_leader == before, "equal members take turns as leader"
         self._links = {}
         self._check_crossings()
+
+
+class ChosenLeader(Scenario):
+    """A distant leader hands over without failing a call, but stays once an operator chose it."""
+
+    sizes = (3,)
+    flags = UnevenSites.flags
+    seconds_max = 150.0
+
+    def workloads(self, cluster) -> list:
+        return []
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(2.0)
+        cluster, far = self.cluster, await self.cluster.await_leader()
+        with changed(links_around(far), delay_seconds=0.08):
+            await self._serve(SETTLE_SECONDS)
+            assert cluster.leader is not far, "the distant leader stays"
+            assert far.has_logged(MOVED)
+
+            operator = Client(cluster, "operator", member=cluster.leader)
+            await operator.call("Maintenance/MoveLeader", targetID=far.id)
+            await self._serve(SETTLE_SECONDS)
+            assert cluster.leader is far, "the operator's choice is undone"
+
+    async def _serve(self, seconds: float) -> None:
+        """Write through each member in turn. An error fails the run."""
+        until = self.world.scheduler.now + seconds
+        members = self.cluster.members
+        clients = [
+            Client(self.cluster, "client", member=one, patience_seconds=8) for one in members
+        ]
+        while self.world.scheduler.now < until:
+            await asyncio.gather(*(one.call("KV/Put", key=b"k") for one in clients))
+            await asyncio.sleep(0.3)
+
+
+class PlacementOff(ChosenLeader):
+    """With --leader-placement=false, a leader stays although a follower cannot reach it."""
+
+    flags = UnevenSites.flags | {"leader-placement": "false"}
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(2.0)
+        leader, before = await self.cluster.await_leader(), self.cluster.raft.last_leader
+        with changed(links_around(leader)[:2], is_cut=True):
+            await asyncio.sleep(12.0)
+        assert self.cluster.raft.last_leader == before, "the leader has handed over"
+
+
+class ThinLink(ChosenLeader):
+    """A put that takes seconds to reach the leader is forwarded once, and appended once."""
+
+    flags: ClassVar = {"leader-placement": "false", "election-timeout": 4000}
+    VALUE_BYTES = 200_000
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(2.0)
+        leader = await self.cluster.await_leader()
+        follower = self.cluster.others(leader)[0]
+        route, sizes = (follower.machine.address, leader.machine.address), []
+        self.world.network.on_sent = lambda *sent: sizes.append(len(sent[2]) * (sent[:2] == route))
+        client = Client(self.cluster, "client", member=follower, patience_seconds=10.0)
+        with changed([self.world.network.links[route]], bytes_per_second=self.VALUE_BYTES / 2.5):
+            await client.call("KV/Put", key=b"large", value=bytes(self.VALUE_BYTES))
+            await client.call("KV/Put", key=b"behind any copy")
+
+        assert 1 <= sum(sizes) / self.VALUE_BYTES < 1.5, "the put is forwarded again"
+        assert leader.raft.wal_bytes < 1.5 * self.VALUE_BYTES, "the put is appended again"

@@ -5,14 +5,23 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar
 
+from tests.sim.client import Client
+from tests.sim.faults import membership
 from tests.sim.scenarios.consensus import append, await_applied
 from tests.sim.scenarios.general import Scenario
+from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.simulated.disk import SYNC_SECONDS
 
 ELECTION_SECONDS = 1.0
 HANG_SECONDS = 7.0
 SLOW_SECONDS = 40.0
 ELECTION_SECONDS_MAX = 60.0
+STALLS = {
+    "applier": "the applier is",
+    "transport gateway-0": "the transport makes no progress",
+    "lessor": "the lessor makes no progress",
+}
+"""The actors that hang, and the reason that their leader gives for handing over."""
 
 
 class LeaderStalls(Scenario):
@@ -71,3 +80,73 @@ class SlowDisks(Scenario):
         self.world.trace.note(f"FAULT {members} sync in {seconds:.1f} s, plus up to {jitter:.1f} s")
         for member in members:
             member.volume.sync_seconds, member.volume.jitter_seconds = seconds, jitter
+
+
+class _Quiet(Scenario):
+    sizes = (3,)
+    flags = LeaderStalls.flags
+
+    def workloads(self, cluster) -> list:
+        return []
+
+
+class StalledActors(_Quiet):
+    """A leader whose actors hang hands over once, says why, and its successor expires leases."""
+
+    async def disturb(self) -> None:
+        cluster, until = self.cluster, self.world.until
+        for lease, (actors, reason) in enumerate(STALLS.items(), 1):
+            await asyncio.sleep(3.0)
+            leader, term = cluster.raft.last_leader
+            client = Client(cluster, "client", member=cluster.others(leader)[0])
+            for actor in actors.split():
+                leader.freeze(actor, 30.0)
+            await client.call("Lease/LeaseGrant", ID=lease, TTL=2)
+
+            await until("a handover", lambda old=term: cluster.raft.last_leader[1] > old, 8.0)
+            await until("the lease expires", lambda id_=lease: id_ in cluster.history.revoked_at, 5)
+            assert leader.has_logged(reason)
+            assert cluster.raft.last_leader[1] == term + 1, "a working leader was replaced"
+            leader.stop()
+            leader.start()
+
+
+class StallDuringRemoval(_Quiet):
+    """A stalled leader has yet to apply the removal of its most advanced follower."""
+
+    sizes = (5,)
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(3.0)
+        cluster, (leader, term) = self.cluster, self.cluster.raft.last_leader
+        leaving = max(cluster.others(leader), key=lambda one: one.id)  # it would win a tie
+        leader.freeze("applier", HANG_SECONDS)
+        append(leader)
+        await asyncio.sleep(0.5)
+        for member in cluster.others(leader):  # so that none acts on the removal
+            member.freeze("applier", 1.3)
+        removal = asyncio.create_task(membership.remove(leaving))
+
+        await self.world.until("a handover", lambda: cluster.raft.last_leader[1] > term, 5.0)
+        assert not leader.has_logged(f"'transferee-member-id': '{leaving.id:x}'"), "it was leaving"
+        await removal
+
+
+class HungFollower(_Quiet):
+    """A follower whose applier hangs stops taking entries, so that they do not fill its memory."""
+
+    BACKLOG_BYTES = 50_000
+
+    async def disturb(self) -> None:
+        raft_node.BACKLOG_BYTES_MAX = self.BACKLOG_BYTES  # each run has its own process
+        leader = await self.cluster.await_leader()
+        follower = self.cluster.others(leader)[0]
+        client = Client(self.cluster, "client", member=leader)
+        follower.freeze("applier", HANG_SECONDS)
+        await client.insist("KV/Put", key=b"first")
+        await follower.await_log("the applier is behind")
+        for _ in range(40):
+            await client.insist("KV/Put", key=b"k", value=bytes(self.BACKLOG_BYTES // 10))
+            await asyncio.sleep(0.05)
+
+        assert follower.node.raft.log.size_bytes < 2 * self.BACKLOG_BYTES, "its backlog grows"

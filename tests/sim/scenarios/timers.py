@@ -6,6 +6,7 @@ import asyncio
 from typing import ClassVar
 
 from tests.sim.client import Client
+from tests.sim.member import Member
 from tests.sim.scenarios.general import Scenario
 from tests.sim.workloads.users import enable_auth
 from trouped.actors.compactor.backup_hold import HOLD_SECONDS
@@ -121,3 +122,38 @@ class UnusedToken(Scenario):
         (answer,) = await asyncio.gather(client.call("KV/Range", key=b"k"), return_exceptions=True)
         assert isinstance(answer, CallError), "the token is still valid"
         assert answer.text == INVALID_AUTH_TOKEN.text
+
+
+class OldLessor(Scenario):
+    """Leases that are kept alive outlive frozen lessors and deposed leaders (etcd #15247)."""
+
+    sizes = (3,)
+    flags: ClassVar = {"pre-vote": "true"}
+    TTL = 4
+
+    async def run(self) -> None:
+        await self.begin()
+        await asyncio.sleep(2.0)
+        cluster, client = self.cluster, Client(self.cluster, "client")
+        await client.insist("Lease/LeaseGrant", "exists", ID=1, TTL=self.TTL)
+        keepers = [asyncio.create_task(self._keep(member)) for member in cluster.members]
+        for actor in self.chance.sample(("raft-node", "lessor"), 2):
+            (await cluster.await_leader()).freeze(actor, self.TTL + 1)
+            await asyncio.sleep(2 * self.TTL + 1)
+        for _ in range(4):
+            leader = await cluster.await_leader()
+            target = self.chance.choice(cluster.others(leader)).id
+            operator = Client(cluster, "operator", member=leader)
+            await operator.call("Maintenance/MoveLeader", targetID=target)
+        await asyncio.sleep(2 * self.TTL)
+        assert not cluster.history.revoked_at, "a lease that is kept alive has expired"
+
+        for keeper in keepers:
+            keeper.cancel()
+        await self.world.until("it expires", lambda: cluster.history.revoked_at, self.TTL + 1)
+
+    async def _keep(self, member: Member) -> None:
+        client = Client(self.cluster, "keeper", member=member, patience_seconds=1.0)
+        while True:
+            await client.insist("Lease/LeaseKeepAlive", ID=1)
+            await asyncio.sleep(1.0)

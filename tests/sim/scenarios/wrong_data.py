@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar
 
+from tests.sim.client import Client
 from tests.sim.cluster import Cluster
 from tests.sim.faults import data, links, machines
 from tests.sim.faults.nemesis import inject, strike
 from tests.sim.scenarios.consensus import WITHOUT_SNAPSHOTS, campaign, probers
 from tests.sim.scenarios.general import Scenario
 from tests.sim.workloads.keys import put_through
+from tests.support.storage.altering import alter_unnoticed
+from trouped.policy.egress import Trust
 
 MANAGED = {"manage-members": "true"}
 
@@ -76,6 +79,11 @@ class Dispute(Scenario):
         wrong.traps.miscalculates = True
         await self.world.until("an alarm is raised", lambda: self.cluster.history.alarms)
         wrong.traps.miscalculates = False
+        await asyncio.sleep(1.0)
+        wrong.stop()
+        wrong.start()
+        await asyncio.sleep(2.0)
+        assert wrong.transport.trust > Trust.UNCONTESTED, "a restart has ended the dispute"
         absent.start()
 
 
@@ -84,3 +92,24 @@ class Stalemate(Dispute):
 
     flags: ClassVar = {"snapshot-count": 5, "snapshot-catchup-entries": 1}
     absent_seconds = 4.0
+
+
+class LostUser(Scenario):
+    """A stopped member loses a user. Its peers notice that without any further write."""
+
+    sizes = (3,)
+    flags = MANAGED
+
+    def workloads(self, cluster: Cluster) -> list:
+        return []
+
+    async def disturb(self) -> None:
+        cluster, wrong = self.cluster, self.chance.choice(self.cluster.members)
+        user = {"name": "u", "options": {"no_password": True}}
+        await Client(cluster, "operator").insist("Auth/UserAdd", "exists", **user)
+        await asyncio.sleep(1.0)
+        wrong.stop()
+        alter_unnoticed(wrong.database, "DELETE FROM meta WHERE name = 'auth/user/u'")
+        cluster.copies.tainted.add(wrong.id)
+        wrong.start()
+        await self.world.until("it stops", lambda: wrong.exits, 10.0)

@@ -15,10 +15,10 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 NAMES = ["root", *actor_names(gateways=2)]
 
 
-def make_shm(folder: Path) -> SharedTable:
+def make_shm(folder: Path, *optional_actors: str) -> SharedTable:
     """Create a member's shared memory, with all actors marked as running."""
-    shm = SharedTable(folder / "board", create=NAMES)
-    for name in NAMES:
+    shm = SharedTable(folder / "board", create=[*NAMES, *optional_actors])
+    for name in shm.names:
         shm.set(name, Cell.PID, 1)
         shm.set(name, Cell.INCARNATION, 1)
         shm.set(name, Cell.STATE, State.RUNNING)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.kv.driver import MemoryDriver, SqliteDriver
 from tests.support.kv.random_requests import LEASES, RandomRequests
 from tests.support.seeds import some
@@ -56,6 +56,6 @@ def test_the_database_answers_as_the_memory_store(seed: int, tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(100, 100 + effort.scaled(6)))
+@pytest.mark.parametrize("seed", seeds.fresh(effort.scaled(6)))
 def test_the_database_answers_as_the_memory_store_for_long(seed: int, tmp_path: Path) -> None:
     compare(seed, 1000, tmp_path)

@@ -4,6 +4,7 @@ import pytest
 
 from tests.support import effort
 from tests.support.policy.space_model import MIB, Model
+from tests.support.seeds import fresh
 from trouped.policy.space import SpacePolicy, SteadyClock
 from trouped.policy.volume import Volume
 
@@ -29,7 +30,7 @@ def run(seeds):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    "seeds", [SEEDS, pytest.param(range(12, 12 + effort.scaled(288)), marks=pytest.mark.slow)]
+    "seeds", [SEEDS, pytest.param(fresh(effort.scaled(288)), marks=pytest.mark.slow)]
 )
 def test_writes_go_on_and_the_window_is_kept(seeds):
     run(seeds)

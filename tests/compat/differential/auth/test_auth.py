@@ -13,7 +13,7 @@ from tests.compat.differential.auth.calls import Player, Step
 from tests.compat.differential.auth.comparison import FLAGS, Difference, Pair, alike, differ
 from tests.compat.differential.auth.recording import REQUESTS, record, recorded
 from tests.compat.differential.auth.workload import AuthWorkload
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.ways.endpoints import Way, each_way, endpoint_of
 from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.member import Member
@@ -71,7 +71,7 @@ def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -
 @pytest.mark.e2e
 @pytest.mark.slow
 @pytest.mark.parametrize("by_certificate", [False, True], ids=["tokens", "certificates"])
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", seeds.fresh(3))
 def test_responses_match_a_running_etcd(seed: int, by_certificate: bool) -> None:
     workload = AuthWorkload(seed, by_certificate=by_certificate)
     requests = effort.scaled(REQUESTS_SLOW, "requests")

@@ -12,7 +12,7 @@ from tests.compat.differential.v2.comparison import alike
 from tests.compat.differential.v2.pair import Pair
 from tests.compat.differential.v2.steps import Answer, Server, Step
 from tests.compat.differential.v2.workload import Workload
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.ways.endpoints import tiny_trouped
 from trouped.pytest_trouped.member import Member, distro_binary
 
@@ -31,8 +31,8 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
         (20, 600, True),
         (21, 4_000, False),
         *(
-            pytest.param(seed, effort.scaled(20_000), seed > 2, marks=pytest.mark.slow)
-            for seed in (1, 2, 3, 4)
+            pytest.param(seed, effort.scaled(20_000), bool(seed % 2), marks=pytest.mark.slow)
+            for seed in seeds.fresh(4)
         ),
     ],
 )

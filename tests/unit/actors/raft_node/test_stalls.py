@@ -12,8 +12,13 @@ from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.raft_node.placement.condition import Condition
 from trouped.actors.raft_node.placement.exchange import Exchange
 from trouped.actors.raft_node.placement.mover import Mover
-from trouped.actors.shared.transport_state import TransportStateWriter
+from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
 from trouped.policy.egress import Trust
+from trouped.policy.placement.decision import Follower, Placement
+from trouped.policy.placement.report import PLACEMENT_RELEASE
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
+from trouped.raft.progress import SNAPSHOT
+from trouped.raft.state import Entry
 from trouped.transport.shm.table import Cell, State
 
 VOTERS = frozenset({1, 2, 3})
@@ -135,3 +140,25 @@ def test_a_member_offers_to_lead_unless_it_is_in_doubt_or_stopping(leader, trust
 
     is_fit = (trust, state) == (Trust.UNCONTESTED, State.RUNNING)
     assert leader.condition.report({}, 0.0).may_lead == is_fit
+
+
+def test_the_policy_learns_the_state_of_each_follower(leader, monkeypatch) -> None:
+    situations, raft = [], leader.raft
+    monkeypatch.setattr(Placement, "decide", lambda _, situation: situations.append(situation))
+    kind, data = encode(ConfChange(ConfChangeType.REMOVE_NODE, 2))
+    raft.log.conf_indexes, raft.log.entries = [11], lambda *_: [Entry(2, 11, data, kind)]
+    leader.progress[2].match, leader.progress[3].state = 11, SNAPSHOT
+    peers = [
+        PeerStatus(2, active_since_ns=5, applied_index=10, release=PLACEMENT_RELEASE + 1),
+        PeerStatus(3, applied_index=9, release=PLACEMENT_RELEASE),
+    ]
+    TransportStateWriter(leader.shm).set_peers(peers)
+
+    leader.run(applied=7, ticks=17)
+
+    known = {"answers_pings": True, "can_report": True, "is_being_removed": True}
+    assert situations[-1].followers == {
+        2: Follower(11, 10, gets_snapshot=False, **known),
+        3: Follower(10, 9, gets_snapshot=True, **dict.fromkeys(known, False)),
+    }
+    assert (situations[-1].committed, situations[-1].may_optimise) == (10, False)

@@ -28,8 +28,10 @@ from trouped.actors.metrics.layout import SnapshotterMetric
 from trouped.actors.peering.codec import decode_peer, encode_peer
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
+from trouped.actors.snapshotter.peer_messages import Chunk, decode
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import DatabaseError, open_installed, set_current
 from trouped.storage.fs.files import OsFiles
@@ -123,6 +125,23 @@ def test_send_snapshot_reaches_the_other_members_raft_node(sides: dict[int, Side
     assert follower.metric(SnapshotterMetric.RECEIVED) == 1
     size = (follower.database.directory / f"db.{TERM}-1501").stat().st_size
     assert follower.metric(SnapshotterMetric.RECEIVED_BYTES) >= size
+
+
+@pytest.mark.parametrize("window_kib", [128, 4096])
+def test_the_window_of_the_link_limits_what_is_in_flight(sides, window_kib: int) -> None:
+    leader, follower = sides[LEADER], sides[FOLLOWER]
+    leader.database.put(60, size=100_000)
+    TransportStateWriter(leader.shm).set_peers([PeerStatus(FOLLOWER, window_kib=window_kib)])
+    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
+    while not leader.metric(SnapshotterMetric.SENT_BYTES):
+        follower.tick()
+        deliver(sides)
+
+    while leader.actor._sender.tick(now := time.monotonic()) < now + 0.1:
+        leader.tick()
+
+    bodies = [decode(payload) for one in leader.take(PeerMessages) for payload in one.payloads]
+    assert sum(len(one.data) for one in bodies if isinstance(one, Chunk)) == window_kib << 10
 
 
 def test_garbage_from_a_peer_is_counted_and_logged_once_a_second(

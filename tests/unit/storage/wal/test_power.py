@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.seeds import some
 from tests.support.storage.power import Disk
 from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
@@ -227,7 +227,7 @@ def test_a_log_that_does_not_sync_is_caught(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.scaled(20)))
+@pytest.mark.parametrize("seed", seeds.fresh(effort.scaled(20)))
 def test_many_workloads_and_many_images(tmp_path: Path, seed: int) -> None:
     files = RecordingFiles(open_journal(tmp_path))
 

@@ -1,4 +1,7 @@
-"""--manage-members waits or refuses whenever acting could lose data or admit a stranger."""
+"""--manage-members with what the simulation lacks: real processes, TLS, keys and `troupectl leave`.
+
+tests/sim/scenarios/joins.py and mistakes.py test the decisions.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,6 @@ from tests.support.cluster_faults.managed import (
     exit_code,
     ids,
     leave,
-    listed,
     newcomer,
     wait_logged,
     wipe,
@@ -40,10 +42,6 @@ def refusal(member: ClusterMember) -> str:
     last = json.loads(member.log.splitlines()[-1])
     assert last["msg"] == "cannot join the cluster"
     return str(last["error"])
-
-
-def has_raft_log(member: ClusterMember) -> bool:
-    return (member.data_dir / "member" / "wal").exists()
 
 
 def is_recorded(cluster: Cluster, action: str, text: str) -> bool:
@@ -72,82 +70,6 @@ def test_a_wiped_member_replaces_itself_and_a_duplicate_does_not(tmp_path: Path)
         assert cluster.client(wiped).get(b"kept") == b"1"
         for action, text in (("remove", "removed a"), ("add", "added a"), ("promote", "promoted")):
             cluster.wait_for(partial(is_recorded, cluster, action, text), f"{action} is recorded")
-
-
-@pytest.mark.long
-def test_two_wiped_members_wait_until_the_third_is_recovered(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=MANAGED) as cluster:
-        *wiped, third = cluster.members
-        cluster.client(third).put(b"kept", b"1")
-        third.kill()
-        for member in wiped:
-            wipe(member)
-
-        cluster.spawn(wiped)
-        for member in wiped:
-            wait_logged(cluster, member, 'there is no confirmation from m3"')
-        third.spawn()
-        for member in wiped:
-            wait_logged(cluster, member, "the members with data that answer (m3) have no leader")
-        assert not any(map(has_raft_log, wiped))
-
-        third.terminate()
-        third.flags.append("--force-new-cluster")
-        third.spawn()
-        ids(cluster)
-        assert [cluster.client(member).get(b"kept") for member in wiped] == [b"1", b"1"]
-
-
-@pytest.mark.long
-def test_a_lone_founder_does_not_found_again_after_its_cluster_has_grown(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
-        (founder,) = cluster.members
-        cluster.client(founder).put(b"kept", b"1")
-        by_operator = cluster.add("m2", founder)  # a voter, without which there is no quorum
-        cluster.members.append(newcomer(cluster, "m3", founder))
-        founder.initial_cluster = f"m1={founder.peer_url}"
-        cluster.spawn()
-        before = ids(cluster)
-        assert "asking the leader" not in by_operator.log
-
-        wipe(founder)
-        founder.spawn()
-
-        assert ids(cluster)["m1"] != before["m1"]
-        assert cluster.client(founder).get(b"kept") == b"1"
-
-
-@pytest.mark.slow
-def test_empty_members_found_no_cluster_beside_a_restored_backup(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 2, flags=MANAGED) as cluster:
-        restored, empty = cluster.members
-        backup = str(tmp_path / "backup.db")
-        save = [TROUPECTL, "snapshot", "save", backup, f"--endpoints={restored.endpoint}"]
-        subprocess.run([*save, "--command-timeout=60s"], check=True)
-        for member in cluster.members:
-            wipe(member)
-        wanted = ("--name=", "--data-dir=", "--initial-cluster=", "--initial-cluster-token=")
-        flags = [one for one in restored.command() if one.startswith((*wanted, "--initial-adv"))]
-        subprocess.run([TROUPECTL, "snapshot", "restore", backup, *flags], check=True)
-
-        cluster.spawn()
-
-        wait_logged(cluster, empty, "the members with data that answer (m1) have no leader")
-        assert not has_raft_log(empty)
-
-
-@pytest.mark.long
-def test_a_cluster_without_the_flag_admits_no_member(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        (first,) = cluster.members
-        joiner = newcomer(cluster, "m2", first)
-        joiner.flags.append("--manage-members")
-
-        assert "runs without --manage-members" in refusal(joiner)
-        assert len(listed(cluster, first)) == 1
-        for arguments, text in (([], "is the last voter"), (["m9"], 'no member is named "m9"')):
-            ended = leave(*arguments, f"--endpoints={first.endpoint}")
-            assert (ended.returncode, text in ended.stderr) == (1, True), ended.stderr
 
 
 @pytest.mark.parametrize(
@@ -190,3 +112,26 @@ def test_a_peer_certificate_or_key_is_the_right_to_join(tmp_path: Path, protecti
 
         wait_logged(cluster, joiner, "promoted this member to a voter")
         assert "user name is empty" in leave("m2", f"--endpoints={first.endpoint}").stderr
+
+
+@pytest.mark.long
+def test_a_member_joins_and_leaves_for_good(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
+        (first,), founders = cluster.members, ids(cluster)
+        cluster.members += [newcomer(cluster, name, first) for name in ("m2", "m3")]
+        cluster.spawn()
+        assert founders.items() < ids(cluster).items()
+
+        _, second, third = cluster.members
+        for member, names, through in ((third, [], third), (second, ["m2"], first)):
+            ended = leave(*names, f"--endpoints={through.endpoint}")
+            assert ended.stdout.startswith(f'Member "{member.name}"'), ended.stderr
+            assert exit_code(member) == 0
+            cluster.members.remove(member)
+
+        third.spawn()  # as Kubernetes restarts a pod until the StatefulSet is scaled down
+        assert exit_code(third) == 0
+        assert ids(cluster) == founders
+        for names, text in (([], "is the last voter"), (["m9"], 'no member is named "m9"')):
+            ended = leave(*names, f"--endpoints={first.endpoint}")
+            assert (ended.returncode, text in ended.stderr) == (1, True), ended.stderr
