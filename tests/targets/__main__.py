@@ -20,13 +20,12 @@ from benchmarks import throughput
 from benchmarks.costs import cpu
 from benchmarks.report import tables
 from benchmarks.servers.members import Server
-from tests.compat.upgrade.releases import COMMITS, install
+from tests.compat.upgrade.releases import LATEST, install
 from tests.support import effort
 from tests.support.figures import AT_LEAST, AT_MOST
 from tests.support.packaging.environment import ROOT
 from tests.targets.report import Measured, Report, format_table
 
-PREVIOUS: Final = list(COMMITS)[-1]
 RATIOS: Final = "ratios"
 """Selects the comparison of throughput and CPU time, in place of a path."""
 PYTEST: Final = ("-m", "pytest", "--figures", "-m", "", "-n0")
@@ -80,20 +79,20 @@ def main(argv: Sequence[str]) -> int:
     paths = [path for path in chosen if path != RATIOS]
     modules, has_failed = find_tests(paths) if paths else {}, False
     with TemporaryDirectory() as folder:
-        previous = install(PREVIOUS, Path(folder))
+        previous = install(LATEST, Path(folder))
         if RATIOS in chosen:
             _show(RATIOS, *compare(previous))
         for module, tests in modules.items():
             log = Path(module).with_suffix(".log")
             ours = measure(Path(sys.executable), tests, LOGS / "current" / log)
-            theirs = measure(Path(previous).with_name("python"), tests, LOGS / PREVIOUS / log)
+            theirs = measure(Path(previous).with_name("python"), tests, LOGS / LATEST / log)
             _show(module, ours, theirs)
             has_failed |= bool(ours.exit_code)
     return int(has_failed)
 
 
 def _show(title: str, ours: Report, theirs: Report) -> None:
-    print(f"\n{title}\n\n{format_table(ours, theirs, PREVIOUS)}", end="", flush=True)  # noqa: T201
+    print(f"\n{title}\n\n{format_table(ours, theirs, LATEST)}", end="", flush=True)  # noqa: T201
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from tests.support import effort
+from tests.support import effort, repeating
 from tests.verify import evidence, needs, table
 from tests.verify.fingerprint import Checkout
 from tests.verify.results import Result
@@ -53,6 +53,7 @@ class Run:
         command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
         environ = os.environ | {
             effort.VARIABLE: str(share),
+            repeating.VARIABLE: repeating.SEED,
             # These give each lane its own ports.
             "PYTEST_XDIST_WORKER": f"gw{lane}",
             "PYTEST_XDIST_WORKER_COUNT": str(LANES),
@@ -139,7 +140,7 @@ def main(argv: Sequence[str]) -> int:
         _say(f"Missing: {need}")
 
     def done(suite: Suite, result: Result) -> None:
-        result.commit = tested.commit
+        result.commit, result.seed = tested.commit, repeating.SEED
         result.fingerprint = tested.fingerprint(options.effort, result.prose)
         if Checkout.read(ROOT).fingerprint(options.effort, result.prose) != result.fingerprint:
             result.skip_reasons.append("files changed during the run")
@@ -151,11 +152,14 @@ def main(argv: Sequence[str]) -> int:
     if named:  # the caller may have put the longest first
         due.sort(key=lambda suite: named.index(suite.name))
     _say(f"Running {len(due)} of {len(results)} suites. Their logs are in {folder}.")
+    _say(f"Their seed is {repeating.VARIABLE}={repeating.SEED}.")
+    began = time.monotonic()
     run_all(due, folder, options.effort, done)
 
     cores = len(os.sched_getaffinity(0))
     _say(f"\n{table.format_table(results)}")
     _say(f"Commit {tested.commit}, effort {options.effort:g}, {cores} cores.")
+    _say(f"This run took {(time.monotonic() - began) / 60:.0f} minutes.")
     for suite, result in results.items():
         if result.failures:
             _say(f"The seeds and members' logs of {suite.name} are in {folder / suite.name}.")

@@ -9,18 +9,25 @@ from importlib.util import find_spec
 from typing import Final
 
 from tests.support.image.engine import BASE, why_not
+from tests.support.packaging.environment import NEWEST_PYTHON
 
 PROGRAMS: Final = {
+    "caddy": "apt install caddy",
     "cc": "apt install gcc",
     "chromium": "apt install chromium",
     "go": "install Go",
+    "haproxy": "apt install haproxy",
     "helm": "install kubernetes-helm from conda-forge",
     "ip": "apt install iproute2",
     "iptables": "apt install iptables",
     "jq": "apt install jq",
     "kube-apiserver": "install kubernetes-server=1.34 from conda-forge",
     "kubectl": "install kubernetes-client=1.34 from conda-forge",
+    "nginx": "apt install nginx",
     "pg_config": "apt install postgresql",
+    "pk12util": "apt install libnss3-tools",
+    "promtool": "apt install prometheus",
+    NEWEST_PYTHON: "install it, for example from conda-forge",
     "spin": "apt install spin",
     "strace": "apt install strace",
     "weed": "install seaweedfs from conda-forge",

@@ -17,6 +17,7 @@ class Result:
 
     fingerprint: str = ""
     commit: str = ""
+    seed: str = ""
     prose: list[str] = field(default_factory=list)
     """The pages that the suite has read."""
     seconds: float = 0.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +26,12 @@ class Suite:
     """Whether the check passes if it is skipped, because it tests neither safety nor liveness."""
 
     def files(self) -> list[Path]:
-        """Return the suite's test modules."""
+        """Return the test modules that match, and that no earlier suite has."""
+        earlier = takewhile(lambda suite: suite is not self, SUITES)
+        taken = {path for suite in earlier for path in suite._matches()}
+        return [path for path in dict.fromkeys(self._matches()) if path not in taken]
+
+    def _matches(self) -> list[Path]:
         found: list[Path] = []
         for pattern in self.patterns.split():
             paths = [*ROOT.glob(f"tests/integration/{pattern}"), *ROOT.glob(f"tests/{pattern}")]
@@ -51,7 +57,7 @@ SUITES: Final = (
     Suite(
         "simulation",
         "Simulated clusters keep their invariants",
-        "sim model unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
+        "sim/test_scenarios.py sim/test_core_alone.py model unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
     ),
     Suite(
         "failover",
@@ -67,7 +73,7 @@ SUITES: Final = (
     Suite(
         "pauses",
         "Linearizable through pauses and bad disks",
-        "cluster_faults/test_pauses.py cluster_faults/test_stalls.py",
+        "cluster_faults/test_pauses.py cluster_faults/test_placement.py",
     ),
     Suite(
         "quorum",
@@ -77,11 +83,11 @@ SUITES: Final = (
     Suite(
         "membership",
         "Replacing members loses nothing",
-        "cluster_faults/test_members.py managed_members",
+        "cluster_faults/test_members.py member/test_*members.py",
     ),
     Suite(
         "replication",
-        "Catch-up and lost transports fail no request",
+        "Catch-up and lost transports lose nothing",
         "cluster_faults/test_catch_up.py cluster_faults/test_direct_links.py",
     ),
     Suite("matrix", "A fault stays in its actor", "actor_faults/test_matrix.py"),
@@ -136,8 +142,17 @@ SUITES: Final = (
     ),
     Suite(
         "tools",
-        "Scenarios, the page and the benchmarks work",
-        "scenario plugin benchmarks observe/test_key_browser.py observe/test_tracing.py",
+        "Scenarios, the plugin, the debugger and the test kit work",
+        "scenario plugin debugger isolate",
+    ),
+    Suite("observing", "The page, metrics and `troupectl` work", "observe"),
+    Suite("benchmarks", "The benchmarks measure what they say", "benchmarks targets"),
+    Suite("machinery", "The simulation and the release check find faults", "sim verify"),
+    Suite(
+        "python",
+        "The default suite passes on the newest Python",
+        "packaging/test_newest_python.py",
+        alone=True,
     ),
     Suite("manual", "Installation and the manual's commands work", "docs packaging"),
     Suite(
@@ -145,8 +160,11 @@ SUITES: Final = (
         "The image and the compose files work",
         "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py",
     ),
-    Suite("chart", "The Helm chart is valid, and its commands work", "deploy/test_chart_*.py"),
+    Suite("chart", "The Helm chart, the alerts and the demo work", "deploy"),
     Suite(
         "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
     ),
+    Suite("members", "A member's other features work", "member"),
+    Suite("others", "Every other slow test passes", "."),
 )
+"""The last matches every module, so that no test falls between CI and the release check."""

@@ -20,13 +20,20 @@ def verdict(result: Result) -> str:
 
 def format_table(results: Mapping[Suite, Result]) -> str:
     lines = [
-        "| Guarantee | Suite | Amount | Result | Commit |",
-        "|---|---|---|---|---|",
+        "| Guarantee | Suite | Amount | Result | Commit | Seed |",
+        "|---|---|---|---|---|---|",
     ]
     for suite, result in results.items():
         amounts = {"test" if result.passed == 1 else "tests": result.passed, **result.amounts}
         amount = ", ".join(f"{count:,} {unit}" for unit, count in amounts.items())
-        cells = suite.guarantee, f"`{suite.name}`", amount, verdict(result), result.commit
+        cells = (
+            suite.guarantee,
+            f"`{suite.name}`",
+            amount,
+            verdict(result),
+            result.commit,
+            result.seed,
+        )
         row = " | ".join(cell.replace("|", r"\|") for cell in cells)
         lines.append(" ".join(f"| {row} |".split()))
     return "\n".join(lines) + "\n"

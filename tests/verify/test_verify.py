@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import repeating
 from tests.verify import __main__ as verify
 from tests.verify import table
 from tests.verify.fingerprint import Checkout
 from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
-SLOW = re.compile(r"mark\.slow\b|\bis_strict: bool")
+pytestmark = pytest.mark.slow
 PASSED = '<testcase name="a"><property name="amount of kills" value="700"/></testcase>'
 FAILED = '<testcase name="b"><property name="amount of kills" value="5"/><failure/></testcase>'
 SKIPPED = '<testcase name="c"><skipped message="no a|b&#10;here"/></testcase>'
@@ -32,13 +33,10 @@ def test_it():
 """
 
 
-def test_every_module_with_slow_tests_is_in_one_suite() -> None:
+def test_every_module_is_in_one_suite() -> None:
     listed = [path for suite in SUITES for path in suite.files()]
-    slow = {path for path in ROOT.glob("tests/**/test_*.py") if SLOW.search(path.read_text())}
 
-    assert len(listed) == len(set(listed))
-    assert slow
-    assert slow - set(listed) == {Path(__file__)}  # for FAILING_TEST
+    assert sorted(listed) == sorted(ROOT.glob("tests/**/test_*.py"))
 
 
 def test_the_manual_says_what_each_suite_establishes() -> None:
@@ -63,7 +61,7 @@ def test_a_report_becomes_a_row(tmp_path: Path, cases: str, exit_code: int, cell
 
     result.add_report(tmp_path / "report", exit_code)
 
-    assert table.format_table({SUITES[0]: result}).endswith(f"| {cells} |\n")
+    assert table.format_table({SUITES[0]: result}).endswith(f"| {cells} | |\n")
     assert result.is_verified == ("passed" in cells)
 
 
@@ -121,12 +119,11 @@ def test_a_second_run_repeats_only_what_a_change_can_affect(tmp_path, monkeypatc
     assert run_after_editing("new.md") == (verify.FAILED, [reading])
     capsys.readouterr()
     assert run_after_editing("a.py") == (0, list(SUITES))
-    assert capsys.readouterr().out.count("| 1 test | passed | abc123 |") == len(SUITES)
+    assert capsys.readouterr().out.count("| 1 test | passed | abc123 | ") == len(SUITES)
     verify.main([f"--state={tmp_path}", reading.name, failing.name])
     assert runs == [[reading, failing]]
 
 
-@pytest.mark.long
 @pytest.mark.e2e
 def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monkeypatch) -> None:
     (sample := tmp_path / "test_it.py").write_text(FAILING_TEST)
@@ -142,7 +139,7 @@ def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monk
         (log,) = tmp_path.glob("sample/*/*m1.log")
         assert "raft-node" in log.read_text()
         failure = log.with_name("failure.txt").read_text()
-        monkeypatch.setenv(*failure.split()[0].split("="))
+        assert failure.startswith(f"{repeating.VARIABLE}={repeating.SEED} ")
         choices.append(re.search(r"chose 0\.\d+", failure)[0])
 
     assert choices[0] == choices[1]

@@ -1,4 +1,4 @@
-"""The fixture that installs released versions of trouped."""
+"""Installs released versions of trouped. CI installs only the latest."""
 
 from __future__ import annotations
 
@@ -7,7 +7,13 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.compat.upgrade.releases import install
+from tests.compat.upgrade.releases import LATEST, install
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    version = item.callspec.params.get("version") if hasattr(item, "callspec") else None
+    if "released" in item.fixturenames and version != LATEST:
+        item.add_marker("slow")
 
 
 @pytest.fixture(scope="session")

@@ -19,6 +19,7 @@ COMMITS: Final = {
     "0.5": "08fccc6",
     "0.6": "f509c89",
 }
+LATEST: Final = tuple(COMMITS)[-1]
 WITH_BACKUP: Final = tuple(COMMITS)[2:]
 """The releases that have a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {

@@ -22,7 +22,7 @@ from trouped.storage.archive.clock import now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots
 
-VERSIONS = [pytest.param("0.3", marks=pytest.mark.slow), "0.4", "0.5", "0.6"]
+VERSIONS = ["0.3", "0.4", "0.5", "0.6"]
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.parametrize("version", VERSIONS)]
 
 

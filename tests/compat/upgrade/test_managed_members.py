@@ -19,7 +19,7 @@ from trouped.storage.read.reader import Reader
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
-@pytest.mark.parametrize("version", [pytest.param("0.1", marks=pytest.mark.slow), "0.2"])
+@pytest.mark.parametrize("version", ["0.1", "0.2"])
 def test_a_wiped_member_is_refused_beside_an_older_one(
     released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:

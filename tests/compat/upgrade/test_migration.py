@@ -16,7 +16,7 @@ from trouped.pytest_trouped.cluster import ClusterMember
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.long,
-    pytest.mark.parametrize("version", [pytest.param("0.1", marks=pytest.mark.slow), "0.2"]),
+    pytest.mark.parametrize("version", ["0.1", "0.2"]),
 ]
 EXCLUDED = "release is too old"
 CRASH = "is unknown: a newer member proposed it"

@@ -31,7 +31,6 @@ from trouped.pytest_trouped.member import trouped_binary
 from trouped.supervisor.config.flags import FLAGS
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
-*OLDER, LATEST = COMMITS
 CHANGED_NUMBERS = {
     # Decimal in all other releases.
     ("0.4", "fault", "--count", "010"),
@@ -201,9 +200,6 @@ def present(tmp_path_factory):
         yield cluster
 
 
-@pytest.mark.parametrize(
-    "version", [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), LATEST]
-)
 def test_routes_and_metrics(released, version, present, tmp_path):
     with of_release(with_features(tmp_path, version), released(version)) as old:
         leader = old.leader()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import sysconfig
@@ -11,6 +12,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 300
+NEWEST_PYTHON = "python" + re.findall(r"Python :: (3\.\d+)", (ROOT / "setup.cfg").read_text())[-1]
 NOT_SOURCES = (".git", *(line.rstrip("/") for line in (ROOT / ".gitignore").read_text().split()))
 
 
@@ -19,7 +21,7 @@ def environ() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "PYTHON"))}
 
 
-def run(folder: Path, *command: str | Path) -> str:
+def run(folder: Path, *command: str | Path, seconds: float = TIMEOUT_SECONDS) -> str:
     """Run a command in a directory, and return its output."""
     ended = subprocess.run(
         [str(word) for word in command],
@@ -27,7 +29,7 @@ def run(folder: Path, *command: str | Path) -> str:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=TIMEOUT_SECONDS,
+        timeout=seconds,
         check=False,
         env=environ(),
     )
