@@ -12,7 +12,7 @@ MODEL = Path(__file__).with_name("early_commit.pml")
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.skipif(
         not (shutil.which("spin") and shutil.which("gcc")), reason="needs spin and gcc"
     ),
@@ -27,9 +27,7 @@ def search(folder: Path, terms: int, entries: int, *bugs: str) -> str:
     return subprocess.check_output(["./pan", "-b", "-n"], cwd=folder, text=True)
 
 
-@pytest.mark.parametrize(
-    ("terms", "entries"), [(2, 3), (4, 1), pytest.param(3, 2, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize(("terms", "entries"), [(2, 3), (4, 1), (3, 2)])
 def test_early_commits_are_safe(tmp_path, terms, entries):
     report = search(tmp_path, terms, entries)
 

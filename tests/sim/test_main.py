@@ -8,6 +8,8 @@ from tests.sim.__main__ import main
 from tests.sim.checks.contracts import declared_reads
 from tests.sim.runs import Report, Runner
 
+pytestmark = pytest.mark.slow
+
 
 def complete(run):
     return Report(run, counts={"event": 2}, reads=declared_reads())

@@ -10,6 +10,8 @@ import pytest
 
 from tests.sim.faults.volume import SECTOR_BYTES, Volume
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def outcomes(tmp_path):

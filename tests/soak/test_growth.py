@@ -10,6 +10,8 @@ from tests.soak.growth import trend
 from tests.soak.plan import HELPER, PLAN, SAMPLES, append
 from tests.soak.verdict import FAILED, NOT_JUDGED, PASSED, SAFETY, TOLERANCES, Verdict
 
+pytestmark = pytest.mark.slow
+
 SHAPES = {
     # name: (MiB at a minute, whether that keeps growing)
     "flat": (lambda _: 50, False),

@@ -7,6 +7,8 @@ import pytest
 from tests.soak.history import History, Tally
 from trouped.scenario.checker.model import KV, Answer, Put, Putted, Range, Ranged, Txn, Txned
 
+pytestmark = pytest.mark.slow
+
 KEY = b"/registry/pods/a"
 FIRST, SECOND = KV(KEY, b"1", 2, 2, 1), KV(KEY, b"2", 2, 3, 2)
 

@@ -19,6 +19,12 @@ def some(seeds: Sequence[int], count: int) -> list[Any]:
     return [*seeds[:count], *rest]
 
 
+def tiered(default: int, ci: int, total: int) -> list[Any]:
+    """Return seeds from 0, of which the default suite, CI and `make verify` run ever more."""
+    rest = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(ci, total)]
+    return [*some(range(ci), default), *rest]
+
+
 def fresh(count: int) -> range:
     """Return seeds for a `slow` test."""
     return range(FRESH, FRESH + count)

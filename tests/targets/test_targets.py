@@ -12,7 +12,7 @@ from tests.support import effort
 from tests.targets import __main__ as targets
 from tests.targets.report import Report, format_table
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 SAMPLES = """
 import pytest
 

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support import admission
 
+pytestmark = pytest.mark.slow
+
 
 class Machine:
     """Is saturated until `idle_from`, and has one idle core afterwards."""

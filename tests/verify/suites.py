@@ -57,7 +57,8 @@ SUITES: Final = (
     Suite(
         "simulation",
         "Simulated clusters keep their invariants",
-        "sim/test_scenarios.py sim/test_core_alone.py model unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
+        "sim/test_scenarios.py sim/test_core_alone.py model "
+        "unit/kv/test_stores_agree.py unit/policy/test_space_model.py",
     ),
     Suite(
         "failover",

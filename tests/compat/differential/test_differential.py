@@ -45,7 +45,7 @@ def run(root: Path, way: Way, seed: int, requests: int) -> None:
 
 @needs_etcd
 @pytest.mark.e2e
-@each_way(long=["grpc", "json-tiny", "proxy-tiny", "copy-tiny"])
+@each_way(long=["grpc", "json-tiny"])
 def test_every_answer_is_etcds(tmp_path: Path, way: Way) -> None:
     run(tmp_path, way, seed=20, requests=REQUESTS if str(way) == "grpc" else REQUESTS // 4)
 

@@ -128,6 +128,7 @@ def watched(endpoint: str) -> list[Any]:
     return [plain(line.decode()) if isinstance(line, bytes) else line for line in received]
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(not ETCD, reason="ETCD_3_7 names no etcd 3.7")
 def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -> None:

@@ -26,6 +26,7 @@ def has_reached(shm: SharedTable, cell: Cell, incarnation: int) -> bool:
     return shm.get(GATEWAY.name, cell) == incarnation and shm.get(GATEWAY.name, Cell.PID) != 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("moment", "number"),
     [(Cell.ACCEPTED, signal.SIGSEGV), (Cell.INCARNATION, signal.SIGKILL)],

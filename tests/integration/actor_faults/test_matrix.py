@@ -56,7 +56,7 @@ def changed(**fields: object) -> Cell:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
     found = list(measure_all(tmp_path, SHORT))

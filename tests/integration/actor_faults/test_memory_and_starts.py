@@ -101,7 +101,7 @@ def test_crash_at_start_fault_ends_on_expiry_or_heal(tmp_path: Path) -> None:
     assert "no actor" in faults.order(order | {"actor": "nobody"})["error"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_hog_affects_the_named_actor_and_failed_starts_are_retried(
     tmp_path: Path,

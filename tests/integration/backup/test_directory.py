@@ -94,7 +94,7 @@ def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket):
         cluster.wait_for(lambda: metric(member, "lag_seconds") < 1, "no lag")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-interval=100ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
@@ -121,7 +121,7 @@ def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, b
         assert metric(member, "lag_seconds") > 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.alone  # the upload has a few seconds
 def test_stop_archives_writes_that_no_peer_is_left_to_confirm(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-interval=1h"]
@@ -163,7 +163,7 @@ def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
     assert troupectl("backup", "verify", url).returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, figure):
     flags = [f"--backup-url={url}", "--backup-snapshot-interval=5s"]
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:

@@ -11,7 +11,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.directory import DirectoryBucket
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("is_forced", [False, True])

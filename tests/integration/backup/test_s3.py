@@ -152,7 +152,7 @@ def check_damage(bucket, data_dir):
         assert not data_dir.exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("pause_seconds", "is_saved"), [(0.8, True), (60, False)])
 def test_stop_waits_for_a_slow_store_or_warns(tmp_path, confine, pause_seconds, is_saved):
     with fake_s3() as server:

@@ -16,6 +16,8 @@ from tests.support.benchmarks.report import FACTS
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import Member
 
+pytestmark = pytest.mark.slow
+
 SMALL = Size(50, 2, 2.5, 0.2, 20, 2, 40.0)
 
 
@@ -113,9 +115,8 @@ LEASE_FIGURES = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.e2e
-@pytest.mark.parametrize("scene", ["kept", pytest.param("expiring", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("scene", ["kept", "expiring"])
 def test_a_small_run_loses_no_lease_and_none_expires_early(scene: str, tmp_path: Path) -> None:
     found = leases.run(Server.named("trouped"), scene, SMALL, tmp_path)
 

@@ -12,6 +12,8 @@ from benchmarks.bench import alternate
 from benchmarks.load.latency import LoadResult, percentile, timeline, worst
 from benchmarks.report.tables import Spread, ratios, spread
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_servers_swap_places_from_pair_to_pair() -> None:
     turns = itertools.count()

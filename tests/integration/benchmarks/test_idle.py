@@ -11,6 +11,8 @@ from benchmarks.costs import idle
 from benchmarks.servers.clusters import clusters
 from benchmarks.servers.members import Server
 
+pytestmark = pytest.mark.slow
+
 WAKE_UPS_MAX = {"member": 180, "transport": 80, "lessor": 12}
 """Per second and member: about a third more than was measured."""
 
@@ -22,7 +24,6 @@ def test_medians_ignore_a_busy_window_and_a_short_lived_process() -> None:
     assert idle.medians(windows) == {"member": {"cpu_percent": 2.0}}
 
 
-@pytest.mark.long
 @pytest.mark.e2e
 def test_an_idle_member_wakes_rarely(tmp_path: Path) -> None:
     with clusters([Server.named("trouped")], 3, tmp_path, tls=True) as started:

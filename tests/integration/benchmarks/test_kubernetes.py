@@ -12,6 +12,8 @@ from benchmarks import kubernetes
 from benchmarks.servers.members import Server
 from tests.support.figures import Figure
 
+pytestmark = pytest.mark.slow
+
 
 def trial(nodes: int, **changes: object) -> dict[str, Any]:
     figures = dict.fromkeys([*kubernetes.ROWS, *kubernetes.LIMITS], 0)
@@ -50,7 +52,6 @@ def test_the_table_has_the_largest_trials_and_the_largest_common_one() -> None:
     assert "| trouped, N = 500 | trouped, N = 700 | etcd, N = 500 | etcd, N = 1,000 |" in text
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 def test_a_small_cluster_loses_no_event_and_survives_the_kill(

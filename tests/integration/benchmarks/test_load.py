@@ -26,7 +26,7 @@ from tests.support.certificates import Authority
 from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.slow]
 
 
 def options(server: TinyServer, *more: str) -> argparse.Namespace:

@@ -15,6 +15,8 @@ from benchmarks.servers.clusters import members
 from benchmarks.servers.members import Member, MemberError, Server, answers_reads
 from trouped.pytest_trouped.member import freeze_all
 
+pytestmark = pytest.mark.slow
+
 SPINNING_CHILD = """
 import subprocess, sys
 child = subprocess.Popen([sys.executable, "-c", "while True: pass"])
@@ -68,7 +70,6 @@ def test_a_missing_program_is_an_error() -> None:
         Server.named("nosuchserver")
 
 
-@pytest.mark.long
 @pytest.mark.e2e
 def test_a_member_keeps_its_keys_over_a_restart_and_a_kill(etcd: Server) -> None:
     with members([etcd]) as (member,):

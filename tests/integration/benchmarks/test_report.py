@@ -16,6 +16,8 @@ from benchmarks.report import page, results
 from benchmarks.servers.members import Server
 from tests.support.benchmarks.report import FACTS
 
+pytestmark = pytest.mark.slow
+
 PAGE = "# Page\n\n<!-- one -->\nold\n<!-- end -->\n\nWords.\n\n<!-- two -->\n<!-- end -->\n"
 
 

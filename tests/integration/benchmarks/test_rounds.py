@@ -9,7 +9,7 @@ import pytest
 from benchmarks.costs.rounds import BUDGETS, SLOWDOWN, Work, measure
 from tests.support.quick_folder import quick_folder
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.alone]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.alone]
 PEER_MESSAGES = {"put": (3.3, 3.7), "update": (4.3, 5.0), "get": (2.0, 2.2)}
 ITERATIONS_PER_PUT_LIMIT = 6
 SLOWER_CLOCK = 4 * SLOWDOWN

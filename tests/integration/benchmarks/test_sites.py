@@ -14,6 +14,8 @@ import pytest
 
 from benchmarks.sites.__main__ import render
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 ZEROMQ = "--flag=--experimental-direct-peer-links=false"
 LIMITS = {
@@ -28,7 +30,6 @@ LIMITS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
@@ -52,7 +53,6 @@ def test_the_table_shows_timeouts_and_any_errors() -> None:
     assert cells == ["s | 1.2 | timed out |", "errors | 0 | 2 |", "s | 1.2 | 1.2 |"]
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")

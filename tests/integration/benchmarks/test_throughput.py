@@ -12,6 +12,8 @@ from benchmarks.load import scenes
 from benchmarks.servers.clusters import Cluster
 from benchmarks.servers.members import MemberError, Server
 
+pytestmark = pytest.mark.slow
+
 BROKEN = Server("some", Path("/bin/false"))
 
 
@@ -52,7 +54,6 @@ def test_a_member_that_exits_is_reported(tmp_path: Path) -> None:
     made.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 def test_every_scene_runs(tmp_path: Path) -> None:
@@ -64,7 +65,6 @@ def test_every_scene_runs(tmp_path: Path) -> None:
     assert len(throughput.render({"scenes": measured}).splitlines()) == 2 + len(names)
 
 
-@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 def test_modest_client_is_timed_beside_a_greedy_one(capsys: pytest.CaptureFixture[str]) -> None:

@@ -14,7 +14,7 @@ from benchmarks.load import v2_load
 from benchmarks.load.__main__ import parser
 from benchmarks.load.latency import LoadResult
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.slow]
 
 NODE = b'{"action":"get"}\n'
 
@@ -75,7 +75,6 @@ def run(site: Site, *more: str) -> LoadResult:
     return v2_load.run(parser().parse_args(["--endpoint", endpoint, "--keys", "50", *more]))
 
 
-@pytest.mark.long
 def test_a_fill_puts_every_file_once(site: Site) -> None:
     result = run(site, "--op", "v2-fill", "--count", "50", "--in-flight", "4", "--value-bytes", "9")
 
@@ -97,7 +96,6 @@ def test_a_timed_load_counts_what_was_answered_in_its_window(site: Site) -> None
     assert 0 < result.ops < result.all_ops
 
 
-@pytest.mark.long
 def test_a_refusal_is_an_error_with_its_text(site: Site) -> None:
     site.refuses = 10
 

@@ -164,7 +164,7 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     figure("longest pause of writes, s", gap, ELECTION_SECONDS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_of_another_cluster_that_dials_us_is_refused(
     cluster: Cluster, history: History, tmp_path: Path
 ) -> None:

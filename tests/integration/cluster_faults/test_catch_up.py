@@ -34,7 +34,7 @@ from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.db.database import open_writer
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 RATE = 2_000  # puts a second, on a schedule
 RATE_CALM = 300  # for tests that do not measure latency
@@ -164,7 +164,6 @@ def check_permissions_arrive_with_the_snapshot(cluster: Cluster, follower: Clust
         assert "invalid auth token" in here.play(Step.of("#bert", ours))
 
 
-@pytest.mark.long
 def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=100"]
     probe = Cluster(tmp_path, flags=flags)
@@ -205,7 +204,6 @@ def miss_writes(cluster: Cluster, absent: ClusterMember) -> None:
     )
 
 
-@pytest.mark.long
 def test_a_rolling_restart_under_load_sends_no_snapshot(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.leader()
@@ -225,7 +223,6 @@ def test_a_rolling_restart_under_load_sends_no_snapshot(tmp_path: Path) -> None:
         cluster.wait_for(lambda: not any(map(retained, cluster.members)), "the segments are gone")
 
 
-@pytest.mark.long
 def test_retained_segments_survive_a_restart_of_all_members(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         store(cluster.leader(), 120)
@@ -247,7 +244,6 @@ def test_retained_segments_survive_a_restart_of_all_members(tmp_path: Path) -> N
         assert not installed(absent)
 
 
-@pytest.mark.long
 def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     limited, _, absent = cluster.members
@@ -279,7 +275,6 @@ def test_retained_segments_make_way_for_the_database_under_a_disk_quota(tmp_path
             assert "no space left" not in limited.log
 
 
-@pytest.mark.long
 def test_retained_segments_make_way_for_writes(tmp_path: Path) -> None:
     with tmpfs(tmp_path / "disk", 2400 << 20) as disk, Cluster(disk) as cluster:
         leader = cluster.leader()
@@ -297,7 +292,6 @@ def test_retained_segments_make_way_for_writes(tmp_path: Path) -> None:
         assert not any("writes are refused" in member.log for member in cluster.members)
 
 
-@pytest.mark.slow
 def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=500"]
     probe = Cluster(tmp_path, flags=flags)
@@ -321,7 +315,6 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
         assert len(cluster.hashes()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["snapshot", "disk"])
 def test_after_many_puts_a_follower_catches_up_under_load(
     tmp_path: Path, source: str, figure: Figure

@@ -116,7 +116,7 @@ def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
         assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
     flags = ["--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)

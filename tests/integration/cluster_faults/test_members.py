@@ -26,7 +26,7 @@ from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import ClusterMember
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 CLIENTS = 4
 ROUNDS = 60
@@ -95,13 +95,11 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> flo
     return max(leaves)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [1, 3])
 def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int) -> None:
     replace_leaders(tmp_path, rounds, 1, kills=False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 def test_members_are_replaced_again_and_again(
     tmp_path: Path, figure: Figure, *, kills: bool

@@ -13,7 +13,7 @@ from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, is_marked, ma
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import ClusterMember
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def update_url(cluster: Cluster, member: ClusterMember, through: ClusterMember) -> None:

@@ -188,7 +188,7 @@ def test_rounds_of_a_fault_heal(
     report_recoveries(recoveries, figure)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_start_though_the_network_comes_late(tmp_path: Path) -> None:
     if why := unavailable():
         pytest.skip(why)

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.e2e
 PUT = pb.PutRequest(key=b"key")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["drop", "duplicate", "delay", "reorder", "slow"])
 def test_prefix_and_count_select_messages(three, leader, follower, verb):
     inject, client = getattr(follower.faults, verb), three.client(follower)
@@ -69,7 +70,7 @@ def test_heal_releases_what_a_fault_delays(three, leader, follower, place):
     assert answer().ok
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["expiry", "heal"])
 def test_peers_disarm_the_injected_alarm_of_a_dead_member(tmp_path, ending):
     with Cluster(tmp_path, flags=["--enable-faults"]) as cluster:

@@ -122,7 +122,7 @@ def test_a_full_mailbox_is_listed_up_to_the_limit(follower, troupectl, figure):
     assert "not listed; the limit is 128" in printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_watchdog_spares_a_breakpoint_which_then_expires(three, leader, follower):
     incarnation = follower.faults.incarnation("applier")
     follower.faults.break_before("applier", 7, prefix="/expires").unchecked()

@@ -82,7 +82,7 @@ def test_a_get_shows_the_round_that_confirms_the_leader(leader, follower, troupe
     assert "ReadIndex" not in printed(leader, "--consistency=s")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_raft_is_traced_through_the_transport_and_a_dead_member_is_named(tmp_path):
     with Cluster(tmp_path, flags=["--experimental-direct-peer-links=false"]) as cluster:
         leader, (dead, follower) = cluster.leader(), cluster.followers()

@@ -14,7 +14,7 @@ from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.page import fill, open_section, shows
 from tests.support.supervisor.toys import eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 PAGE = (Path(__file__).parents[3] / "docs" / "observe" / "follow-a-put.md").read_text()
 EVENT = "PUT\n/config/a\nblue\n"
 

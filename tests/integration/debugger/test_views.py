@@ -21,6 +21,7 @@ from trouped.observe.tap import TapReader
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.slow
 def test_every_view_calls_a_suspended_actor_suspended(leader, follower, troupectl):
     follower.faults.suspend("applier", 600)
     follower.debugger.wait_suspended("applier")

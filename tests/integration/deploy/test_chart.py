@@ -65,6 +65,7 @@ def test_the_chart_passes_helms_linter() -> None:
     run("helm", "lint", "--strict", CHART)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", MISTAKES)
 def test_a_wrong_value_is_named(setting: str) -> None:
     with pytest.raises(ToolError, match=MISTAKES[setting]):

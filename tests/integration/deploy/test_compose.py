@@ -39,8 +39,8 @@ def test_members_manage_their_membership_and_space(name: str) -> None:
         assert {"--manage-members", "--manage-space"} <= set(service["command"])
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["compose.yaml", "compose.tls.yaml"])
 def test_compose_services_form_a_cluster(name: str, tmp_path: Path) -> None:
     why_not = unavailable()

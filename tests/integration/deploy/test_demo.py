@@ -66,7 +66,7 @@ def test_the_demo_serves_under_load_and_cleans_up(
     assert list(tmp_path.glob("trouped-demo-*")) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_demo_serves_etcdctl_while_the_leaders_disk_hangs(
     demo: subprocess.Popen[bytes], tmp_path: Path
 ) -> None:
@@ -91,7 +91,7 @@ def test_the_demo_serves_etcdctl_while_the_leaders_disk_hangs(
     assert "TTL(600)" in run(follower, "lease", "keep-alive", "--once", lease)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
 def test_the_page_stops_and_starts_a_member_with_the_fault_key(
     demo: subprocess.Popen[bytes], tmp_path: Path

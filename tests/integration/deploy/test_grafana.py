@@ -103,8 +103,8 @@ def test_every_queried_metric_is_exported(cluster: Cluster) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_every_query_finds_something(prometheus: Prometheus) -> None:
     queries = [text for text in expressions() if not any(part in text for part in QUIET)]
     assert len(queries) > 30

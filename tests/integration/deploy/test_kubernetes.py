@@ -74,8 +74,8 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
         yield simulated
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_pods_form_a_cluster_whose_backup_restores(pods: Pods, tmp_path: Path) -> None:
     pods.start(0)
     waits = "no confirmation from trouped-1, trouped-2"
@@ -112,8 +112,8 @@ def back_up(pods: Pods, folder: Path) -> Path:
     return backup
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_a_pod_replaces_its_lost_volume_and_the_set_is_scaled(pods: Pods) -> None:
     for ordinal in range(SIZE):
         pods.start(ordinal)

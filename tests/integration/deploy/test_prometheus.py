@@ -23,6 +23,7 @@ RULES: list[dict[str, Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.parametrize(
     "arguments",
@@ -51,6 +52,7 @@ def test_every_alert_has_a_case_in_which_it_fires() -> None:
     assert {rule["alert"] for rule in RULES} == fire
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_every_metric_in_an_alert_is_exported(cluster: Cluster) -> None:
     named = set().union(*(metrics(rule["expr"]) for rule in RULES)) - {"up"}
@@ -61,8 +63,8 @@ def test_every_metric_in_an_alert_is_exported(cluster: Cluster) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_no_alert_fires_for_a_healthy_cluster(
     prometheus: Prometheus,
 ) -> None:

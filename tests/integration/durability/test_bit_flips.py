@@ -18,7 +18,7 @@ from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.db.database import generation
 from trouped.storage.integrity.scrub import POSITION_FILE, STAGES
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 TARGETS = ("database", "Raft log", "end of the Raft log", "open database", "SQLite WAL")
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
@@ -107,12 +107,10 @@ def run_flips(folder: Path, seed: int, count: int) -> None:
             flips.run(TARGETS[(seed + number) % len(TARGETS)])
 
 
-@pytest.mark.long
 def test_a_few_bit_flips(tmp_path: Path) -> None:
     run_flips(tmp_path, seed=22, count=3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds.fresh(20))
 def test_many_bit_flips(tmp_path: Path, seed: int) -> None:
     run_flips(tmp_path, seed, scaled(10, "bit flips"))

@@ -122,7 +122,7 @@ def test_a_member_that_is_asked_to_stop_does_not_restart_to_verify_its_data(tmp_
         assert "starting again" not in member.log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_running_member_heals_its_raft_log(tmp_path: Path, is_deleted: bool) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:

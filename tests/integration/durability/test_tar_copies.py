@@ -21,7 +21,7 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE
 from trouped.storage.fs.files import SCALE_VARIABLE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 COPIES = 20
 PAUSES = 6

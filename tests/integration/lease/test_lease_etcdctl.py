@@ -67,7 +67,7 @@ def test_odd_grants(both: Both, arguments: tuple[str, ...]) -> None:
     assert (printed[0].status, printed[0].errors) == (printed[1].status, printed[1].errors)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_etcdctl_keeps_a_lease_alive(both: Both) -> None:
     one = both.member
 

@@ -64,6 +64,7 @@ def write_and_compact(endpoint: str, stop: threading.Event) -> None:
                 client.call(request, pb.CompactionResponse)
 
 
+@pytest.mark.slow
 def test_healthy_members_raise_no_alarm_under_load(cluster: Cluster) -> None:
     stop = threading.Event()
     load = threading.Thread(target=write_and_compact, args=(cluster.endpoints[0], stop))
@@ -115,6 +116,7 @@ def test_a_damaged_member_fails_the_initial_and_the_periodic_check(cluster: Clus
     assert alarms(cluster) == [(victim_id, pb.CORRUPT)]
 
 
+@pytest.mark.slow
 def test_a_healthy_member_starts_with_the_check(tmp_path: Path) -> None:
     flags = ["--feature-gates=InitialCorruptCheck=true"]
     with Cluster(tmp_path / "healthy", flags=flags) as cluster:

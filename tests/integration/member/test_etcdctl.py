@@ -317,7 +317,7 @@ def test_endpoint_hashkv_is_the_same_until_something_changes(both: Both) -> None
     assert first.out != other.out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_defrag_gives_the_space_of_deleted_keys_back(
     binary: str, etcd_member: Member, tmp_path: Path
 ) -> None:

@@ -13,7 +13,7 @@ import pytest
 from tests.support.member.etcdctl import Both, binaries
 from trouped.pytest_trouped.member import Member, distro_binary
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 ETCD_3_7: Final = os.environ.get("ETCD_3_7", "")
 ETCD: Final = ETCD_3_7 or distro_binary("etcd")
@@ -163,7 +163,6 @@ def run(both: Both, script: str) -> None:
         both(*shlex.split(command), stdin=stdin, status=None)
 
 
-@pytest.mark.long
 def test_users_roles_and_authentication_are_managed_as_on_etcd(both: Both) -> None:
     run(both, BEFORE)
     assert "Authentication Enabled" in both("auth", "enable", status=None).out

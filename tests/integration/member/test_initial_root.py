@@ -42,6 +42,7 @@ def is_open(member: Member) -> bool:
     return answer.ok
 
 
+@pytest.mark.slow
 def test_early_clients_are_refused_and_each_wait_is_logged(tmp_path: Path, flag: str) -> None:
     cluster = Cluster(tmp_path, flags=[flag, "--enable-v2"])
     first, second, third = cluster.members

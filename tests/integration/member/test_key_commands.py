@@ -145,6 +145,7 @@ def reset(client: Client) -> None:
     client.call(pb.TxnRequest(success=puts), pb.TxnResponse)
 
 
+@pytest.mark.slow
 def test_output_errors_and_effects_are_etcdctls(
     member: Member, client: Client, troupectl: Troupectl
 ) -> None:
@@ -361,7 +362,7 @@ def test_a_compacted_watch_ends_as_etcdctls(
     assert ours.code == 5
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_watch_misses_nothing_while_members_die_and_hang(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first, second, third = cluster.members

@@ -28,7 +28,7 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 AGED = """
 import importlib, sys

@@ -137,6 +137,7 @@ def unread_calls(member: Member, path: str, request: Any, count: int) -> socket.
     return connection
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_",
     [pb.RangeRequest(**LARGE), pb.RangeRequest(**LARGE, **BY_MOD), txn_of(*[SMALL] * 20)],
@@ -160,6 +161,7 @@ def test_a_write_that_would_read_too_much_is_refused(member: Member) -> None:
     assert len(ask(member, put_and_list(10)).message.responses[1].response_range.kvs) == 10
 
 
+@pytest.mark.slow
 def test_concurrent_writes_that_list_take_turns(member: Member) -> None:
     def count() -> int:
         operations = [{"request_put": {"key": b"a"}}, {"request_range": LARGE | {"limit": 16}}]
@@ -198,6 +200,7 @@ def test_a_stream_delivers_everything(member: Member) -> None:
     assert sum(kvs for kvs, _ in counts) == counts[-1][1] >= 300
 
 
+@pytest.mark.slow
 def test_json_lists_are_served_or_refused(member: Member) -> None:
     def count() -> int:
         return len(post(member, "/v3/kv/range", LARGE | {"limit": 80})[1]["kvs"])
@@ -222,6 +225,7 @@ def test_v2_listings_are_served_or_refused(member: Member) -> None:
     assert together(10, lambda: len(listing()["node"]["nodes"])) == [4] * 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "request_", "connections", "calls"),
     [

@@ -74,13 +74,13 @@ def loading_seconds(directory: Path, share: float) -> float:
         return group.cpu_seconds() / LOADINGS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("share", "loops"),
     [
         (0.2, False),
-        pytest.param(0.05, False, marks=pytest.mark.slow),
-        pytest.param(0.0, True, marks=pytest.mark.slow),
+        (0.05, False),
+        (0.0, True),
     ],
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )

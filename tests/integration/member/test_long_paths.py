@@ -47,8 +47,8 @@ def test_a_reader_sees_the_writers_commits(length: int, is_linked: bool, tmp_pat
     writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 @pytest.mark.parametrize("length", [600, DIRECTORY_PATH_BYTES_MAX - len("/again/m1.etcd")])
 def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None:
     directory = directory_of_length(tmp_path, length)
@@ -72,8 +72,8 @@ def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None
         assert client.get(b"k") == b"v"
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_a_follower_installs_a_snapshot_on_a_long_path(tmp_path: Path) -> None:
     flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"]
     with Cluster(directory_of_length(tmp_path, 600), flags=flags) as cluster:

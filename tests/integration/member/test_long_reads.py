@@ -14,7 +14,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import SCALE_VARIABLE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.usefixtures("patient")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.usefixtures("patient")]
 
 KEYS = 20_000
 READERS = 6

@@ -128,6 +128,7 @@ def test_the_survivor_forms_a_new_cluster_and_grows_again(operator: Operator) ->
         assert len(client.call(pb.MemberListRequest(), pb.MemberListResponse).members) == 2
 
 
+@pytest.mark.slow
 def test_a_new_cluster_is_restored_from_the_survivors_backup(operator: Operator) -> None:
     lose_two_of_three(operator)
 

@@ -48,6 +48,7 @@ def test_a_downgrade_lowers_the_version_until_it_is_cancelled(client: Client) ->
     assert downgrade(client, VALIDATE, "3.6").startswith("OK")
 
 
+@pytest.mark.slow
 def test_a_full_member_that_is_compacted_and_defragmented_gets_smaller(tmp_path: Path) -> None:
     """Defragmentation finishes although no put is applied and moved pages refill the SQLite WAL."""
     value = b"x" * 100_000

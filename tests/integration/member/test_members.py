@@ -71,6 +71,7 @@ def test_a_member_that_lost_its_disk_cannot_rejoin_and_is_replaced(tmp_path: Pat
         assert len(cluster.hashes()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.long  # members have to be connected for five seconds, twice
 def test_a_single_member_grows_to_three_and_is_then_removed(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1, flags=FAST) as cluster:
@@ -173,7 +174,7 @@ def refused(member: ClusterMember) -> str:
     return str(line["error"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_misconfigured_member_is_refused_and_joins_once_corrected(
     tmp_path: Path,
 ) -> None:
@@ -242,7 +243,7 @@ def reads(cluster: Cluster, member: ClusterMember, value: bytes) -> bool:
     return found is not None and [one.value for one in found.kvs] == [value]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restarted_member_publishes_its_new_client_urls_before_serving(tmp_path: Path) -> None:
     """The bootstrap flags are ignored on a restart."""
     with Cluster(tmp_path, flags=FAST) as cluster:
@@ -262,7 +263,7 @@ def test_a_restarted_member_publishes_its_new_client_urls_before_serving(tmp_pat
             assert moved in {url for one in listed for url in one.clientURLs}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_follows_a_leader_that_was_added_while_it_was_down(tmp_path: Path) -> None:
     with Cluster(tmp_path, flags=LENIENT) as cluster:
         first, second, away = cluster.members
@@ -283,7 +284,7 @@ def test_a_member_follows_a_leader_that_was_added_while_it_was_down(tmp_path: Pa
         cluster.wait_for(lambda: reads(cluster, away, b"after"), "it catches up")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_wrong_peer_url_can_be_corrected(tmp_path: Path) -> None:
     """Existing connections survive a wrong peer URL; otherwise there is no quorum to correct it.
 

@@ -11,7 +11,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.usefixtures("patient")]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.usefixtures("patient")]
 
 KEYS = 1000
 VALUE = b"x" * 100_000

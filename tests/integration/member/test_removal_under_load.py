@@ -15,7 +15,7 @@ from trouped.kv.errors import STOPPED
 from trouped.observe.crash import crash_directory, names
 from trouped.pytest_trouped.client import Answer, Client
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 REQUESTS = [
     *(pb.PutRequest(key=b"%d" % number) for number in range(6)),
     pb.RangeRequest(key=b"0"),

@@ -48,6 +48,7 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield member
 
 
+@pytest.mark.slow
 def test_actors_tick_rarely_beside_an_idle_connection(member: Member) -> None:
     shm, restless = member.view.shm, set(RESTING)
 

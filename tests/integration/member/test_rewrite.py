@@ -74,7 +74,7 @@ def test_clients_of_all_gateways_see_every_write_across_a_defragmentation(tmp_pa
         eventually(lambda: databases(member) == [current], "the old file is removed")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["applier", "compactor", "snapshotter"])
 def test_a_defragmentation_survives_the_kill_of_an_actor(tmp_path: Path, victim: str) -> None:
     with Member(tmp_path) as member, Client(member.endpoint) as client:

@@ -86,7 +86,7 @@ def test_a_put_in_flight_is_answered_while_new_connections_are_refused(tmp_path:
         assert member.process.wait(60) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_backup_in_flight_is_completed(tmp_path: Path) -> None:
     with (
         Member(tmp_path) as member,

@@ -126,7 +126,7 @@ def test_a_websocket_that_sends_malformed_json_loses_its_watchers(member: Member
         assert time.monotonic() < deadline
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hundreds_of_large_puts_on_one_connection_succeed(tmp_path: Path) -> None:
     # The election timeout stretches the request timeout, for slow disks.
     flags = ["--election-timeout=50000"]

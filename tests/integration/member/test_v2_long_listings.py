@@ -16,7 +16,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import SCALE_VARIABLE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 FILES = 3000
 READERS = 4
 SLOW_LISTINGS = """

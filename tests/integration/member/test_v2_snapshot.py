@@ -52,6 +52,7 @@ def without_ttls(answer: Answer) -> Any:
     return answer.status, answer.headers["X-Etcd-Index"], found
 
 
+@pytest.mark.slow
 def test_the_tree_its_events_and_its_ttls_come_with_a_snapshot(cluster: Cluster) -> None:
     leader = cluster.leader()
     follower = cluster.others(leader)[0]

@@ -74,7 +74,7 @@ def test_reads_are_never_stale_and_a_forced_promotion_bumps_the_revision(tmp_pat
         assert ours.put(b"other", b"") == revision + FORCE_BUMP + 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leases_run_on_the_clocks_of_the_source_until_the_promotion(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         theirs, ours = clients(source, target)
@@ -159,7 +159,7 @@ def test_clients_keep_their_own_rights_and_the_password_stays_secret(tmp_path):
             assert SECRET not in "".join(shown)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_reported(tmp_path):
     with etcd_cluster(tmp_path) as source:
         (theirs,) = clients(source)
@@ -245,7 +245,7 @@ def test_status_waits_out_a_short_stall_of_the_source_during_a_comparison(tmp_pa
         assert ("HashKV:    equal" if recovers else "the source's is not known") in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lag_grows_while_the_source_is_down_and_ends_with_the_promotion(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
 
@@ -262,7 +262,7 @@ def test_lag_grows_while_the_source_is_down_and_ends_with_the_promotion(tmp_path
         assert metric("lag_seconds") == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_copy_neither_compacts_by_itself_nor_passes_faults_to_the_source(tmp_path):
     flags = ["--auto-compaction-retention=1s"]
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source, flags=flags) as target:
@@ -278,7 +278,7 @@ def test_copy_neither_compacts_by_itself_nor_passes_faults_to_the_source(tmp_pat
         target.wait_for(lambda: "starting auto" in member.log, "a compaction")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_requests_that_wait_for_a_lost_source_block_neither_local_reads_nor_the_operator(tmp_path):
     limit = "from trouped.actors.gateway.migration import dispatcher as d\nd.IN_FLIGHT_MAX = 8\n"
     with etcd_cluster(tmp_path) as source:
@@ -298,7 +298,7 @@ def test_requests_that_wait_for_a_lost_source_block_neither_local_reads_nor_the_
             assert target.report("promote", "--force")["phase"] == "promoted"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_abandoned_write_is_not_sent_when_the_source_returns(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (ours,) = clients(target)
@@ -321,7 +321,7 @@ def http_status(member, path, body=None):
             return error.code
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_administration_is_refused_until_the_copy_is_complete(tmp_path):
     with etcd_cluster(tmp_path) as source:
         target = Target(tmp_path, source, flags=["--enable-v2"])
@@ -348,7 +348,7 @@ def test_administration_is_refused_until_the_copy_is_complete(tmp_path):
             target.stop()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_status_reports_a_leader_without_the_flag(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source, 3) as target:
         plain, other = target.followers()
@@ -377,7 +377,7 @@ def test_status_reports_a_leader_without_the_flag(tmp_path):
         assert "Phase:     following" in status().stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_responses_that_wait_for_the_copy_are_limited_in_bytes(tmp_path):
     # A restart of the mirror, or a timeout, would release the responses.
     flags = ["--stuck-detection=false", LONG_REQUEST_TIMEOUT]

@@ -84,6 +84,7 @@ def test_operator_learns_why_the_migration_is_broken_and_no_old_password_works(t
         target.wait_for(lambda: not target.follow("status", "--user=root:new").stderr, "status")
 
 
+@pytest.mark.slow
 def test_reads_add_no_entries_to_an_idle_source_with_users(tmp_path):
     source = etcd_cluster(tmp_path, flags=[CHEAP_HASHES])
     with source, with_users(tmp_path, source) as target:
@@ -101,6 +102,7 @@ def test_reads_add_no_entries_to_an_idle_source_with_users(tmp_path):
         assert "permission denied" in etcdctl(target, ALICE, "get", "key")
 
 
+@pytest.mark.slow
 def test_standby_renews_no_lease_at_a_source_that_another_copy_has_fenced(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (member,), theirs = target.members, source.client(source.members[0])
@@ -113,6 +115,7 @@ def test_standby_renews_no_lease_at_a_source_that_another_copy_has_fenced(tmp_pa
         assert "another cluster has fenced" in target.follow("status").stderr
 
 
+@pytest.mark.slow
 def test_address_that_leads_back_to_the_copy_is_reported(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (member,) = target.members
@@ -123,6 +126,7 @@ def test_address_that_leads_back_to_the_copy_is_reported(tmp_path):
         assert not target.client(member).answer(pb.PutRequest(key=b"key"), 0.5).ok
 
 
+@pytest.mark.slow
 def test_promotion_that_may_have_left_its_fence_is_not_called_rolled_back(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (member,), theirs = target.members, source.client(source.members[0])
@@ -143,6 +147,7 @@ def test_promotion_that_may_have_left_its_fence_is_not_called_rolled_back(tmp_pa
         assert not fences(theirs)
 
 
+@pytest.mark.slow
 def test_clients_get_the_answers_of_the_source(tmp_path):
     source, reference = (
         Cluster(tmp_path / "source", 1, "etcd"),

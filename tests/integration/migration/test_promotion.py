@@ -105,7 +105,7 @@ def kill_during_promotion(folder, step, victim, keys):
             wait_hashes_agree([member for member in target.members if member.running])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_new_leader_finishes_the_promotion(tmp_path):
     kill_during_promotion(tmp_path, "followAfterFence", "leader", 1000)
 
@@ -139,7 +139,7 @@ def test_kill_at_each_step(tmp_path, step, victim):
     effort.record(1, "interrupted promotions")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_failed_promotion_unfences_a_trouped_source_even_after_a_crash(tmp_path):
     with (
         Cluster(tmp_path / "source", 1) as source,

@@ -13,7 +13,7 @@ from tests.support.cluster import Cluster
 from tests.support.migration.clusters import Target, etcd_cluster, etcdctl
 from trouped.kv.errors import AUTH_FAILED, INVALID_AUTH_TOKEN
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 CHEAP_HASHES = "--bcrypt-cost=4"
 KEY = "a2V5"
 

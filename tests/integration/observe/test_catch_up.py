@@ -19,7 +19,7 @@ from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine"),
 ]
 FLAGS = "--enable-faults", "--gateways=1", "--election-timeout=3000"

@@ -13,6 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.support.cluster import Cluster
+from tests.support.cluster_faults.timing import DEFAULT
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth, fault, is_whole, overview_when, writing
 from tests.support.observe.page import count, fill, open_section, shows, texts
@@ -84,6 +85,7 @@ def show_altered(browser: Browser, change: str) -> None:
     }} 0""")
 
 
+@pytest.mark.slow
 def test_a_healthy_cluster_shows_no_red_or_amber(cluster: Cluster, browser: Browser) -> None:
     """Runs first, because the history keeps the marks of later faults."""
     with writing(cluster.members[0]):
@@ -193,6 +195,7 @@ def test_click_kills_the_leaders_raft_node_and_the_election_shows(
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 def test_backlog_and_cut_link_are_marked_and_can_be_healed(
     cluster: Cluster, browser: Browser
 ) -> None:
@@ -216,6 +219,7 @@ def test_backlog_and_cut_link_are_marked_and_can_be_healed(
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 def test_a_client_fault_gives_a_verdict_that_stays_in_view(
     cluster: Cluster, browser: Browser
 ) -> None:
@@ -251,6 +255,7 @@ def test_a_client_fault_gives_a_verdict_that_stays_in_view(
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "actor"), [("m2", "compactor"), ("m1", "gateway-0")])
 def test_a_freeze_says_when_the_watchdog_ended_it(
     cluster: Cluster, browser: Browser, name: str, actor: str
@@ -265,6 +270,7 @@ def test_a_freeze_says_when_the_watchdog_ended_it(
     browser.until(shows("#outcome", f"freeze {actor}: the watchdog ended it early"))
 
 
+@pytest.mark.slow
 def test_the_backups_age_shows_and_a_silent_member_is_not_healthy(
     browser: Browser, tmp_path: Path
 ) -> None:
@@ -296,6 +302,7 @@ def test_screenshots(cluster: Cluster, browser: Browser, request: pytest.Fixture
             browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
 
 
+@pytest.mark.slow
 def test_page_stays_usable_with_a_member_down(
     cluster: Cluster, browser: Browser, tmp_path: Path
 ) -> None:
@@ -322,6 +329,7 @@ def test_page_stays_usable_with_a_member_down(
         m2.start()
 
 
+@pytest.mark.slow
 def test_nothing_is_shown_without_credentials(cluster: Cluster, browser: Browser) -> None:
     """Runs last, because it leaves authentication on."""
     m1 = cluster.members[0]
@@ -344,8 +352,11 @@ def test_nothing_is_shown_without_credentials(cluster: Cluster, browser: Browser
     browser.until(f"{count('#diagrams svg')} === 3")
 
 
+@pytest.mark.slow
 def test_the_events_say_why_the_leadership_has_moved(tmp_path: Path, browser: Browser) -> None:
-    with Cluster(tmp_path, flags=["--enable-faults"]) as cluster:
+    with Cluster(
+        tmp_path, flags=["--enable-faults", "--leader-placement=true", *DEFAULT]
+    ) as cluster:
         leader, (cut_off, bridge) = cluster.leader(), cluster.followers()
         ids = open_page(browser, bridge)
 

@@ -51,6 +51,7 @@ def m1(cluster: Cluster) -> ClusterMember:
     return cluster.members[0]
 
 
+@pytest.mark.slow
 def test_one_member_reports_leader_term_revision_and_lag(
     cluster: Cluster, m1: ClusterMember
 ) -> None:
@@ -235,7 +236,7 @@ def test_slowest_requests_keep_their_stages_after_the_recorders_have_moved_on(
     eventually(is_kept, "all members have kept their part")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_is_cut_off_can_still_be_watched_and_healed(m1: ClusterMember) -> None:
     assert fault(m1, "m2", verb="cut", **{"for": 600})[0] == 200
 
@@ -292,7 +293,7 @@ def test_frozen_member_is_listed_with_its_lag(cluster: Cluster, m1: ClusterMembe
     assert "actors" not in found["by_name"]["m3"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_requires_certificates_is_hidden_from_clients_without_one(
     tmp_path: Path, capsys: Captured
 ) -> None:

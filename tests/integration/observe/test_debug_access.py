@@ -359,8 +359,8 @@ def test_certificate_counts_only_for_the_key_browsers_reads(with_keys: TlsSite) 
     assert status(with_keys.metrics_port, read, marked, body={}) == 404
 
 
+@pytest.mark.slow
 @needs_browser
-@pytest.mark.long
 @pytest.mark.parametrize("user", ["root", "alice"])
 def test_key_browser_names_the_flag_and_offers_to_sign_in(by_default: TlsSite, user: str) -> None:
     pair = by_default.authority.issue(user)
@@ -379,8 +379,8 @@ def test_key_browser_names_the_flag_and_offers_to_sign_in(by_default: TlsSite, u
         browser.until(shows("#key-detail", "found"))
 
 
+@pytest.mark.slow
 @needs_browser
-@pytest.mark.long
 @pytest.mark.parametrize("user", ["root", "alice", "stranger"])
 def test_key_browser_works_with_a_certificate(with_keys: TlsSite, user: str) -> None:
     pair, page = with_keys.authority.issue(user), f"https://127.0.0.1:{with_keys.tls_port}{PAGE}"
@@ -440,7 +440,7 @@ def test_certificates_count_over_http2_too(tmp_path: Path) -> None:
         assert (curl(secure), curl(secure, "alice")) == ("2 200", "2 401")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(chromium() is None, reason="needs Chromium")
 def test_page_asks_for_credentials(site: Site, browser: Browser) -> None:
     asks = "document.getElementById('sign-in')?.hidden === false"

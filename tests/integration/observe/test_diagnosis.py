@@ -28,6 +28,7 @@ def marked(name: str) -> object:
     return pytest.param(name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow)
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.parametrize("name", [marked(name) for name in CASES])
 def test_first_finding_names_the_fault(

@@ -102,7 +102,7 @@ def test_no_answer_is_critical(tmp_path: Path) -> None:
         assert (finding["severity"], finding["kind"]) == ("critical", "no-answer")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_signs_in_without_a_quorum(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         survivor = cluster.members[0]
@@ -116,7 +116,7 @@ def test_doctor_signs_in_without_a_quorum(tmp_path: Path) -> None:
             eventually(lambda at=place: "a quorum is 2" in doctor(*at)["verdict"]["text"], "found")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_actor_crashes_when_a_frozen_member_resumes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, writing(cluster.members[0]):
         leader = cluster.leader()
@@ -130,7 +130,7 @@ def test_no_actor_crashes_when_a_frozen_member_resumes(tmp_path: Path) -> None:
         assert "SIGABRT" not in leader.log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_slow_disk_is_named_while_all_processes_are_traced(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster, ExitStack() as stack:
         (member,) = cluster.members
@@ -144,7 +144,7 @@ def test_slow_disk_is_named_while_all_processes_are_traced(tmp_path: Path) -> No
     assert not kinds & {"actor-frozen", "no-leader"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rolling_restart_has_no_critical_finding(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, writing(cluster.members[0]), ThreadPoolExecutor() as threads:
         time.sleep(10)  # members that have just started are judged more leniently

@@ -278,6 +278,7 @@ def depths_agree(member: Member, view: MemberView) -> bool:
     return scraped == {name: view.sample(name).depth for name in view.actors()}
 
 
+@pytest.mark.slow
 @pytest.mark.long  # a scrape caches the figures of memory for five seconds
 def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
     member: Member, view: MemberView, client: Client

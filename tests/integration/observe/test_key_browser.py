@@ -100,7 +100,7 @@ def test_folders_have_exact_counts_and_pages_miss_no_key(member: Member, browser
     browser.check_no_problems()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [1440, 360])
 def test_any_key_and_value_stays_text(member: Member, browser: Browser, width: int) -> None:
     browser.resize(width, 900)

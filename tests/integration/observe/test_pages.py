@@ -94,7 +94,7 @@ def test_unknown_path_is_not_found(member: Member, path: str) -> None:
     assert status(member, path) == 404
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_explain_endpoint_accepts_the_options_of_the_command(
     member: Member, capsys: pytest.CaptureFixture[str]

@@ -47,6 +47,7 @@ def are_up(cluster: Cluster, member: ClusterMember) -> bool:
     )
 
 
+@pytest.mark.slow
 def test_top_edges_and_the_page_show_links_with_names_rates_and_round_trips(
     cluster: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,8 +94,8 @@ def test_metrics_have_a_histogram_of_round_trips_for_each_peer(cluster: Cluster)
     eventually(lambda: timed() == others, "both have been timed")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
-@pytest.mark.long
 def test_page_lists_peers_and_marks_unresponsive_ones(cluster: Cluster, browser: Browser) -> None:
     member, other = cluster.followers()
     eventually(lambda: are_up(cluster, member), "all links are up")

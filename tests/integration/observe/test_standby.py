@@ -125,7 +125,7 @@ def clients_of(view: MemberView, name: str) -> int:
     return view.shm.get(name, Cell.CONNECTIONS)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("stick", [stop, hang])
 def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     member: Member,
@@ -157,7 +157,7 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     figure("slowest response, s", max(longest.values()), ANSWER_SECONDS_MAX)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_suspended_gateway_is_bypassed_but_not_killed(
     member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
@@ -245,7 +245,7 @@ def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
     figure("slowest scrape, s", max(scraped), 0.25)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_killed_or_stopped_standby_does_not_affect_clients(
     member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
@@ -282,14 +282,14 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
     figure("slowest put, s", max(new, *took), ANSWER_SECONDS_MAX)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
 @pytest.mark.parametrize(
     ("where", "stick"),
     [
         ("client", stop),
-        pytest.param("client", hang, marks=pytest.mark.long),
-        pytest.param("metrics", stop, marks=pytest.mark.long),
+        ("client", hang),
+        ("metrics", stop),
         ("metrics", hang),
     ],
 )

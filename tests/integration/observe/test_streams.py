@@ -96,6 +96,7 @@ def test_kill_appears_in_the_event_stream(member: Member) -> None:
     assert again["incarnation"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @pytest.mark.parametrize("path", ["events?stream", "tap/compactor?stream&type=Prune"])
 def test_idle_stream_sends_keep_alives(member: Member, path: str, figure: Figure) -> None:

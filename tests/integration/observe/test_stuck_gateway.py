@@ -18,7 +18,7 @@ from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.member import Member, alive, freeze_all
 from trouped.transport.shm.table import Cell
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 AWAY_SECONDS_MAX = 8.0
 """Long enough for a gateway to be stuck for 4 s, killed, restarted and found again."""
 TIMEOUT_SECONDS = 60.0
@@ -53,7 +53,6 @@ def inspect_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> 
     return found
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gateways", [1], indirect=True)
 def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
     member: Member, capsys: pytest.CaptureFixture[str], figure: Figure
@@ -83,7 +82,6 @@ def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
     figure("time without the page, s", away, AWAY_SECONDS_MAX)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gateways", [2], indirect=True)
 def test_another_gateway_serves_the_page_of_one_that_is_stuck(
     member: Member, figure: Figure

@@ -21,8 +21,8 @@ from trouped.supervisor.runnable_time import threads
 from trouped.supervisor.thread_waits import ThreadWaits
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_member_sees_latency_waiting_calls_and_timeouts(tmp_path: Path) -> None:
     def vitals(*path: str) -> Any:
         found = get(member, "cluster.json")["members"][0]

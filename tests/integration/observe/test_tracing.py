@@ -150,8 +150,8 @@ def test_sampling_rate_of_zero_takes_no_samples() -> None:
     assert not sampler.wants()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 def test_a_member_sends_traces_of_its_requests(collector: Collector, tmp_path: Path) -> None:
     flags = [
         "--enable-distributed-tracing",

@@ -1,4 +1,4 @@
-"""The README's test command passes on the newest Python that setup.cfg names. CI uses the oldest."""
+"""The README's test command passes on the newest supported Python. CI uses the oldest."""
 
 from __future__ import annotations
 

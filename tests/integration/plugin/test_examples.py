@@ -20,8 +20,8 @@ pytestmark = pytest.mark.e2e
 SCRIPT = re.compile(r"^```jsonl isolate=(\S+)\n(.*?)^```", re.M | re.S)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("guide", ["today", pytest.param("first", marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.parametrize("guide", ["today", "first"])
 def test_the_first_two_examples_pass(guide: str, tmp_path: Path) -> None:
     for number in (0, 1):
         (tmp_path / f"test_example_{number}.py").write_text(EXAMPLES[guide][number])

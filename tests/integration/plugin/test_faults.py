@@ -171,7 +171,7 @@ def test_wrong(shared_member):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "summary"),
     [

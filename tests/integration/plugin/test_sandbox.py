@@ -118,7 +118,7 @@ def test_the_only_member_takes_faults_restarts_and_ends_with_standard_input(fold
     assert list(filter(alive, pids)) == list(folder.iterdir()) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_shares_faults_and_restarts_member_by_member(folder):
     with spawned("--size=3") as process:
         box = Sandbox(process)

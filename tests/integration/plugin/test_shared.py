@@ -170,6 +170,7 @@ MEMBER_DAMAGE: dict[str, Callable[[Member], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [
@@ -231,12 +232,13 @@ def remove_frozen_follower(cluster: Cluster) -> None:
     eventually(is_removed, "the removal")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [
         pytest.param(lambda one: one.leader().kill(), id="killed", marks=pytest.mark.long),
         pytest.param(lambda one: one.leader().freeze(), id="frozen", marks=pytest.mark.slow),
-        pytest.param(remove_frozen_follower, marks=pytest.mark.slow),
+        remove_frozen_follower,
     ],
 )
 def test_cluster_that_cannot_be_reset_is_replaced(

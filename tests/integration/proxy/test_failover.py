@@ -24,8 +24,8 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
-@pytest.mark.long
 @pytest.mark.parametrize("actor", [None, "raft-node"], ids=["member", "raft-node"])
 def test_calls_and_watches_leave_a_member_that_hangs(actor: str | None, tmp_path: Path) -> None:
     """The proxy is configured with one member, and discovers the others by auto-sync."""

@@ -118,7 +118,7 @@ def test_member_that_drops_events_is_caught(tmp_path: Path) -> None:
     assert "passed     linearizability" in printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_serves_stale_reads_is_caught_and_shown(tmp_path: Path) -> None:
     text = """
         name: <img src=x>
@@ -230,8 +230,8 @@ def test_given_cluster_with_tls_and_a_password(tmp_path: Path) -> None:
     assert code == 0, printed
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("key_count", [1, pytest.param(3, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("key_count", [1, 3])
 def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path, key_count: int) -> None:
     text = """
         load: {duration: 1.5s, timeout: 30s}
@@ -288,7 +288,7 @@ def test_fault_that_hits_nothing_is_undecided(member, tmp_path: Path) -> None:
     assert "count 2</td><td>2</td>" in (tmp_path / "test.html").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_run_whose_only_member_is_mostly_dead_is_undecided(tmp_path: Path) -> None:
     text = "cluster: {size: 1}\nload: {duration: 3s}\nfaults: [{at: 0.2s, fault: kill-member}]\n"
 
@@ -306,7 +306,7 @@ def test_pause_that_is_longer_than_expected_is_a_violation(member, tmp_path: Pat
     assert (code, "violated   write pause" in printed) == (1, True), printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_failed_sync_counts_as_a_hit_although_it_stops_the_member(tmp_path: Path) -> None:
     text = SHORT + "faults: [{at: 0.7s, fault: fsync-fail}]\n"
 

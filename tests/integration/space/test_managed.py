@@ -115,7 +115,7 @@ def test_history_within_the_window_is_kept_and_writes_are_refused(tmp_path: Path
         assert actions(member)["compact"] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_resume_when_history_has_aged_and_the_file_shrinks(tmp_path: Path) -> None:
     with managed(tmp_path, 2 * MIB, "3s") as (member, client):
         for _ in range(110):
@@ -147,7 +147,7 @@ def test_injected_alarm_lasts_as_long_as_its_fault(tmp_path: Path) -> None:
         client.put(b"key", b"v")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.alone
 def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: Path) -> None:
     """Writes 20 times the quota. The other members neither manage space nor are near theirs."""

@@ -11,7 +11,7 @@ from tests.support.cluster import Cluster
 from tests.support.cluster_faults.snapshots import installed
 from tests.support.volumes import tmpfs
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 VOLUME_BYTES = 384 << 20
 VALUES, VALUE_BYTES = 200, 1_000_000
 

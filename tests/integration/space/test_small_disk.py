@@ -118,6 +118,7 @@ def slow(*values):
     return pytest.param(*values, marks=pytest.mark.slow)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes_mib", "flags", "value_bytes", "writers", "restarts"),
     [
@@ -161,6 +162,7 @@ def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
         check_writable(cluster, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes_mib", "value_bytes", "count"),
     [long([128], LARGE, 200), slow([1000, 1000, 128], LARGE, 300), slow([128] * 3, SMALL, 1000)],
@@ -176,7 +178,7 @@ def test_managed_space_writes_more_than_the_volume_holds(tmp_path, sizes_mib, va
         assert any(actions(member)["compact"] for member in cluster.members)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_smallest_volume_stops_the_writes_until_it_is_enlarged(tmp_path):
     with on_volumes(tmp_path, [1000, 1000, 160], managed("1h")) as cluster:
         client, small = cluster.client(cluster.members[0]), cluster.members[2]

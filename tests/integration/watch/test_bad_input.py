@@ -122,6 +122,7 @@ SCENARIOS: Final[tuple[Scenario, ...]] = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_odd_requests_are_answered_as_etcd_does(both: list[Member], scenario: Scenario) -> None:
     with ExitStack() as stack:

@@ -60,6 +60,7 @@ def compare(directory: Path, way: Way, seed: int, watchers: int, writes: int) ->
     return len(mine), drivers[0].events()
 
 
+@pytest.mark.slow
 @each_way(long=["grpc", "proxy-tiny"])
 def test_500_watchers_of_all_kinds_get_the_same_events_as_from_etcd(
     tmp_path: Path, way: Way
@@ -130,7 +131,7 @@ def test_joined_fragments_match_etcds(tmp_path: Path, way: Way) -> None:
 PROGRESS = pytest.mark.parametrize("asked", [False, True], ids=["notified", "asked"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @PROGRESS
 def test_progress_notifications_match_etcds(tmp_path: Path, asked: bool) -> None:
     received = []

@@ -125,11 +125,16 @@ class StallDuringRemoval(_Quiet):
         await asyncio.sleep(0.5)
         for member in cluster.others(leader):  # so that none acts on the removal
             member.freeze("applier", 1.3)
-        removal = asyncio.create_task(membership.remove(leaving))
+        operator = Client(cluster, "operator", member=cluster.others(leader)[0])
+        removal = asyncio.create_task(operator.call("Cluster/MemberRemove", ID=leaving.id))
+        await self.world.until(
+            "the leader has the removal", lambda: leader.node.raft.log.conf_indexes
+        )
 
         await self.world.until("a handover", lambda: cluster.raft.last_leader[1] > term, 5.0)
         assert not leader.has_logged(f"'transferee-member-id': '{leaving.id:x}'"), "it was leaving"
-        await removal
+        await asyncio.gather(removal, return_exceptions=True)
+        await membership.remove(leaving)
 
 
 class HungFollower(_Quiet):

@@ -13,6 +13,7 @@ FAST: Final = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS
 STEADY: Final = ("--election-timeout=4000",)
 """For tests that wait for no election timeout: a busy machine does not depose this leader."""
 DEFAULT_ELECTION_SECONDS: Final = 1.0  # etcd's default --election-timeout
+DEFAULT: Final = (f"--election-timeout={DEFAULT_ELECTION_SECONDS * 1e3:.0f}",)
 
 PROBE_SECONDS: Final = 0.01
 """The interval between puts when a test measures a write outage; see load.Probe."""

@@ -139,6 +139,7 @@ def run_seeds(seeds: int) -> None:
         World(seed, MemoryDriver()).run(300)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [NoLookup, MarkIgnored, CloseIgnored])
 def test_a_mutant_is_caught(mutant: type[Sessions], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trouped.kv.machine, "Sessions", mutant)

@@ -36,6 +36,7 @@ def test_writes_go_on_and_the_window_is_kept(seeds):
     run(seeds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(name, monkeypatch):
     *change, symptom = MUTANTS[name]

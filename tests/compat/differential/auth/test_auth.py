@@ -55,6 +55,7 @@ def test_users_are_answered_as_etcd_was_recorded_to(tmp_path: Path, way: Way) ->
     assert not difference, difference
 
 
+@pytest.mark.slow
 @needs_etcd
 @pytest.mark.e2e
 def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -> None:

@@ -4,9 +4,10 @@ import pytest
 
 from tests.support.backup.model import run_seed
 from tests.support.backup.mutants import MUTANTS
+from tests.support.seeds import tiered
 
 pytestmark = pytest.mark.thorough
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))]
+SEEDS = tiered(2, 5, 10)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -14,7 +15,7 @@ def test_backup_survives_mistakes(tmp_path, seed):
     run_seed(tmp_path, seed)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(tmp_path, monkeypatch, name):
     changes, finding = MUTANTS[name]

@@ -10,6 +10,7 @@ from tests.support.migration.model import mistakes
 from tests.support.migration.model.etcd import lease_ttls
 from tests.support.migration.model.network import Address
 from tests.support.migration.model.world import SOURCE_ID, run, until
+from tests.support.seeds import tiered
 from trouped.actors.mirror.hashes import Hashes
 from trouped.actors.mirror.promotion import SECOND_SUCCESSOR, TWIN
 from trouped.actors.source import client
@@ -24,7 +25,7 @@ ONCE_FAILED = (137,)
 
 @pytest.mark.parametrize(
     "seed",
-    [*range(4), *ONCE_FAILED, *(pytest.param(n, marks=pytest.mark.long) for n in range(4, 50))],
+    [*tiered(4, 25, 50), *ONCE_FAILED],
 )
 def test_bad_day(tmp_path, seed):
     run(tmp_path, seed, mistakes.bad_day)
@@ -73,6 +74,7 @@ def bad_days(folder, seeds):
         run(folder / str(seed), seed, mistakes.bad_day)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(tmp_path, monkeypatch, name):
     changes, mistake, failure = MUTANTS[name]

@@ -223,7 +223,7 @@ def test_concurrent_downloads_reuse_their_connections(server, bucket):
     assert len(connections) == 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_upload_outlasts_a_server_that_stops_reading(server, bucket, monkeypatch):
     content = bytes(15 << 20)  # more than the sockets buffer
     monkeypatch.setattr(s3, "PART_BYTES", len(content) + 1)

@@ -42,7 +42,7 @@ def serves(member: StoppedMember, data_dir: Path, seed: int, *, is_copy: bool) -
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
-@pytest.mark.parametrize("seeds", [18, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [18, pytest.param(500, marks=pytest.mark.slow)])
 def test_no_wrong_value_is_served(members, tmp_path: Path, seeds: int, is_copy: bool) -> None:
     outcomes = set()
     for seed in range(seeds):

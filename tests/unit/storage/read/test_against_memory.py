@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.kv import memory
 from tests.support.kv.driver import MemoryDriver
+from tests.support.seeds import tiered
 from tests.support.storage.database_driver import filled
 from trouped.etcdpb.rpc_pb2 import (
     CompactionRequest,
@@ -158,10 +159,7 @@ class Stores:
 
 @pytest.mark.parametrize(
     "seed",
-    [
-        *range(5),
-        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 40)),
-    ],
+    tiered(5, 20, 40),
 )
 def test_concurrent_scans_agree_with_the_memory_store(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from tests.support.seeds import tiered
 from tests.support.storage.salvaging import check_complete, check_honest, salvage
 from tests.support.storage.seeded_damage import damaged_copy
 from tests.support.storage.stopped_member import MemberFiles, build_member
@@ -12,7 +13,7 @@ from trouped.storage.db.database import PAGE_BYTES
 from trouped.storage.salvage.report import Fate
 
 pytestmark = pytest.mark.thorough
-SEEDS = [pytest.param(seed, marks=[pytest.mark.long] if seed >= 18 else []) for seed in range(500)]
+SEEDS = tiered(18, 60, 500)
 
 
 @pytest.fixture(scope="module")

@@ -196,7 +196,7 @@ def test_every_image_of_a_loaded_log_opens_with_all_that_was_acknowledged(
     assert failures(tmp_path, states, images=300) == []
 
 
-@pytest.mark.parametrize("images", [20, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("images", [20, pytest.param(300, marks=pytest.mark.slow)])
 def test_only_committed_entries_are_read_back_from_any_image(tmp_path: Path, images: int) -> None:
     states = run_load(tmp_path, RecordingFiles(open_journal(tmp_path)), 400, 3, retained_max=5)
     disk, image = Disk(read_journal(tmp_path / JOURNAL_NAME), tmp_path), tmp_path / "image"

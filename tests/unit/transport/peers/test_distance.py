@@ -13,7 +13,7 @@ import pytest
 from tests.support.transport.peers_world import World
 from trouped.transport.peers.lanes import Lane
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.slow]
 ONE_WAY_SECONDS = 0.4
 
 

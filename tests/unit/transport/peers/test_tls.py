@@ -398,7 +398,7 @@ def test_members_whose_urls_were_not_updated_do_not_stay_on_plaintext(
         assert world[1].links[2].active_since is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_peer_that_takes_seconds_for_each_handshake_is_reached(
     good: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
