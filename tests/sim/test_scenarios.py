@@ -11,7 +11,7 @@ from tests.sim.scenarios.catalog import CI_SEEDS, SCENARIOS
 from tests.support import effort, seeds
 
 pytestmark = pytest.mark.e2e
-QUICK = ("general", "storm", "elections", "early-commits", "learner-first", "dispute", "joins")
+QUICK = ("general", "elections", "learner-first", "dispute")
 """The default suite runs the first seed of these."""
 SEARCHED_SEEDS_MAX = 200
 

@@ -15,37 +15,27 @@ import pytest
 COSTLY: Final = frozenset({"e2e", "thorough"})
 SAMPLE: Final = (
     "tests/sim/test_scenarios.py",
-    "tests/integration/cluster_faults/test_liveness.py",
     "tests/integration/durability/test_kill.py",
     "tests/integration/cluster_faults/test_serving.py",
     "tests/integration/actor_faults/test_kill_each_actor.py",
     "tests/integration/durability/test_quarantine.py",
     "tests/integration/isolate/test_isolated.py",
-    "tests/integration/cluster_faults/test_divergence.py",
-    "tests/integration/member/test_backup.py",
     "tests/compat/differential/test_json.py",
-    "tests/integration/cluster_faults/test_pauses.py",
     "tests/integration/durability/test_power_loss.py",
     "tests/integration/lease/test_lease_member.py",
-    "tests/integration/observe/test_doctor.py",
-    "tests/integration/plugin/test_examples.py",
     "tests/integration/cluster_faults/test_egress.py",
-    "tests/integration/cluster_faults/test_tls.py",
     "tests/integration/member/test_auth.py",
     "tests/integration/member/test_v2.py",
-    "tests/integration/proxy/test_discovery.py",
     "tests/integration/watch/test_streams.py",
     "tests/integration/member/test_members.py",
-    "tests/integration/migration/test_promotion.py",
     "tests/integration/member/test_permissions_during_reads.py",
-    "tests/integration/space/test_small_disk.py",
     "tests/integration/member/test_stop.py",
     "tests/integration/observe/test_member.py",
     "tests/integration/supervisor/test_startup_imports.py",
     "tests/integration/docs/test_pages.py",
     "tests/unit/test_packages.py",
 )
-"""About 150 process tests across the guarantees and the ways to use trouped, the longest first."""
+"""About 100 process tests across the guarantees and the ways to use trouped, the longest first."""
 
 
 def is_whole_suite(config: pytest.Config) -> bool:

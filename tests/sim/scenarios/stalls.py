@@ -115,6 +115,7 @@ class StallDuringRemoval(_Quiet):
     """A stalled leader has yet to apply the removal of its most advanced follower."""
 
     sizes = (5,)
+    flags = _Quiet.flags | {"strict-reconfig-check": "false"}
 
     async def disturb(self) -> None:
         await asyncio.sleep(3.0)

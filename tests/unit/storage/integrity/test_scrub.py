@@ -125,7 +125,9 @@ def test_a_segment_is_read_once_while_it_grows(files) -> None:
 
 
 def test_a_restart_continues_the_pass_and_remembers_its_end(directory: Path) -> None:
-    restarted = partial(Scrub, directory.parent, directory.with_name("wal"))
+    restarted = partial(
+        Scrub, directory.parent, directory.with_name("wal"), pytest.fail, pytest.fail
+    )
     with closing(Checkpointer(directory)) as checkpointer:
         for _ in STAGES:  # the Raft log takes two steps
             restarted().step(checkpointer)

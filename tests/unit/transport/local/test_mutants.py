@@ -59,6 +59,7 @@ class LossyEdge:
             have=have,
             welcome=self._welcome,
             clock=lambda: 0.0,
+            correlations={},
         )
 
     def _welcome(self, receiver: str, have: int) -> list[int]:
