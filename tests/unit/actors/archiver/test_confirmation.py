@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.backup.fakes import SECOND
+from tests.support.backup.world import InlineSnapshotJob
 from tests.support.supervisor.toys import eventually
 from trouped.actors.archiver.snapshot_job import SnapshotJob
 from trouped.storage.archive import changes
@@ -112,3 +113,14 @@ def test_snapshot_process_waits_for_confirmation(world, tmp_path):
         eventually(lambda: poll() and len(list_snapshots(trio.store)) > 1, "the snapshot")
     finally:
         job.stop()
+
+
+def test_segments_without_a_snapshot_are_no_backup_at_any_member(world, monkeypatch):
+    monkeypatch.setattr(InlineSnapshotJob, "poll", lambda *_: None)
+    cluster = world.cluster(3)
+    cluster.put()
+
+    world.run(90)
+
+    assert cluster.store.names("segments")
+    assert all(member.lag_ms >= 90 * SECOND for member in cluster.members)
