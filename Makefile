@@ -7,7 +7,7 @@ BUILDERS ?= docker podman
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
 
-test:           ## the default suite: three to five minutes on 2 cores
+test:           ## the default suite: two to three minutes on 2 cores
 	$(PYTHON) -m pytest
 
 quick:          ## the fast tests that start no process: about a minute
@@ -16,10 +16,10 @@ quick:          ## the fast tests that start no process: about a minute
 long:           ## the other tests that are not slow; CI runs them too
 	$(PYTHON) -m pytest -m "long and not slow"
 
-slow:           ## the long suites: durability, power loss, differential, etcdctl check perf
+slow:           ## the tests of `verify` in one serial run, with all their rounds
 	$(PYTHON) -m pytest -m slow -s
 
-verify:         ## the release check: every slow suite, shortened; SUITES='a b' repeats some, EFFORT=1 in full
+verify:         ## the release check: every slow test, with fresh seeds; SUITES='a b' repeats some, EFFORT=1 in full
 	$(PYTHON) -m tests.verify $(if $(EFFORT),--effort $(EFFORT)) $(SUITES)
 
 soak:           ## three members under load and faults for MINUTES=90

@@ -69,20 +69,3 @@ def send_all(connection: socket.socket, data: bytes, seconds: float = 5.0) -> bo
         except OSError:
             return False
     return not view
-
-
-def read_until_closed(connection: socket.socket, seconds: float) -> tuple[bytes, bool]:
-    """Read until the peer closes or the time is up; return what came and whether it closed."""
-    data, deadline = b"", time.monotonic() + seconds
-    while (left := deadline - time.monotonic()) > 0:
-        connection.settimeout(left)
-        try:
-            chunk = connection.recv(65536)
-        except TimeoutError:
-            return data, False
-        except OSError:
-            return data, True
-        if not chunk:
-            return data, True
-        data += chunk
-    return data, False

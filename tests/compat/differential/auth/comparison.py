@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -121,8 +121,3 @@ def differ(pair: Pair, workload: AuthWorkload, requests: int) -> Difference | No
     """Run a generated workload, and return the first difference, shrunk, or None."""
     found = pair.compare(drawn(workload, requests), workload.observe)
     return found and pair.shortest(found)
-
-
-def steps_of(lines: Sequence[str]) -> list[Step]:
-    """Parse steps from their printed form."""
-    return [Step.parse(line) for line in lines]
