@@ -14,6 +14,7 @@ def test_every_sampled_module_exists() -> None:
     assert [name for name in SAMPLE if not (ROOT / name).is_file()] == []
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_costly_tests_outside_the_sample_are_long_unless_their_path_is_given() -> None:
     sampled, whole = "tests/unit/test_packages.py", "tests/integration/supervisor/test_root.py"

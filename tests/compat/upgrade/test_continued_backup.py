@@ -23,7 +23,7 @@ from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots
 
 VERSIONS = ["0.3", "0.4", "0.5", "0.6"]
-pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.parametrize("version", VERSIONS)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.parametrize("version", VERSIONS)]
 
 
 def backup(binary, *arguments):

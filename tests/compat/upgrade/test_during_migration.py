@@ -12,7 +12,7 @@ from tests.support.migration.clusters import Target, etcd_cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.member import trouped_binary
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("version", ["0.3", "0.4", "0.5", "0.6"])

@@ -185,6 +185,7 @@ def test_either_store_is_enough_for_a_salvage(tmp_path: Path, version: str, miss
     assert ("no value can be verified" in result.text) == (missing == "wal" and version < "0.5")
 
 
+@pytest.mark.slow
 def test_doctor_names_a_database_without_checksums_until_it_is_defragmented(tmp_path: Path) -> None:
     (member,), _ = members("0.4", "single", tmp_path)
     eventually(lambda: are_ports_free([member]), "the recorded ports are free", 180.0)

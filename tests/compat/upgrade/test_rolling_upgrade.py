@@ -88,7 +88,7 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         ("0.5", "tls"),
         ("0.5", "keys"),
         ("0.6", "plaintext"),
-        ("0.6", "tls"),
+        pytest.param("0.6", "tls", marks=pytest.mark.slow),
         pytest.param("0.6", "keys", marks=pytest.mark.slow),
     ],
 )

@@ -20,7 +20,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.transport.shm.table import Cell, SharedTable
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 CONNECTIONS = 100
 TIMEOUT_SECONDS = 60.0

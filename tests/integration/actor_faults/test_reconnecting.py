@@ -15,7 +15,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 from trouped.transport.shm.table import Cell, State
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 GATEWAY = "gateway-0"
 KILLS, KILLS_MAX = 8, 16  # the restart limit is 20 in 30 s
 REQUEST = b"GET /health HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n"

@@ -43,6 +43,7 @@ def metric(member, name):
     return next(float(one.split()[1]) for one in lines if one.startswith(f"trouped_backup_{name} "))
 
 
+@pytest.mark.slow
 def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-interval=100ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
@@ -146,7 +147,7 @@ def test_old_objects_expire(tmp_path, url, bucket):
     assert troupectl("backup", "verify", url).returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
     flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
@@ -180,7 +181,7 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, f
     check_restores(bucket, load, tmp_path, figure)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_small_temporary_directory_is_not_taken_for_damage(tmp_path, url, bucket, monkeypatch):
     with Cluster(tmp_path / "cluster", size=1, flags=[f"--backup-url={url}"]) as cluster:
         for number in range(4):

@@ -338,7 +338,7 @@ def test_faults_work_with_authentication_and_http_needs_root(tmp_path: Path) -> 
         assert member.faults.compact() == 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_injected_alarm_is_disarmed_after_a_restart(tmp_path: Path) -> None:
     with Member(tmp_path, flags=["--enable-faults"]) as member:
         member.faults.fill_quota(LONG)

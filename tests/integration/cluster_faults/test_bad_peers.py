@@ -26,7 +26,7 @@ from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 CONNECTIONS_MIN = 60
 ATTACK_SECONDS = 1.5
@@ -109,7 +109,6 @@ def resident_bytes(member: ClusterMember) -> int:
     return total * 4096
 
 
-@pytest.mark.long
 def test_garbage_at_the_peer_ports_changes_nothing(
     cluster: Cluster, history: History, figure: Figure
 ) -> None:
@@ -164,7 +163,6 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     figure("longest pause of writes, s", gap, ELECTION_SECONDS)
 
 
-@pytest.mark.slow
 def test_a_member_of_another_cluster_that_dials_us_is_refused(
     cluster: Cluster, history: History, tmp_path: Path
 ) -> None:
@@ -210,7 +208,6 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
     assert (cluster.leader(), cluster.term()) == (leader, term)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("first_bytes", [b"", b"\xff" + bytes(8) + b"\x7f"], ids=["silent", "zmtp"])
 def test_idle_connections_to_the_peer_port_do_not_exhaust_descriptors(
     tmp_path: Path, first_bytes: bytes

@@ -13,7 +13,7 @@ from tests.support.cluster_faults.timing import FAST
 from trouped.faults.injector import inject
 from trouped.pytest_trouped.faults import Faults
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

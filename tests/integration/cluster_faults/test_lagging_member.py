@@ -85,6 +85,7 @@ def test_anonymous_changes_are_refused_by_a_member_that_has_not_applied_auth_ena
             assert read.result().status == 401
 
 
+@pytest.mark.slow
 def test_a_promoted_member_serves_as_soon_as_it_has_applied_its_promotion(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1, flags=FLAGS) as cluster:
         (first,) = cluster.members

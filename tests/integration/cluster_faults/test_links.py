@@ -174,6 +174,7 @@ def test_repeatedly_broken_links_heal(
     report_recoveries(recoveries, figure)
 
 
+@pytest.mark.slow
 def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: History) -> None:
     leader, term = cluster.leader(), cluster.term()
 
@@ -187,6 +188,7 @@ def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: Hist
     assert cluster.term() > term
 
 
+@pytest.mark.slow
 def test_links_are_broken_one_by_one_by_troupectl(cluster: Cluster) -> None:
     leader = cluster.leader()
     view = MemberView(find_run_directory(str(leader.data_dir), os.environ))
@@ -206,6 +208,7 @@ def test_links_are_broken_one_by_one_by_troupectl(cluster: Cluster) -> None:
         inject(view, "delay", "nobody")
 
 
+@pytest.mark.slow
 def test_faults_are_refused_where_they_are_not_enabled(cluster: Cluster, tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1, flags=FAST) as plain:
         with pytest.raises(AssertionError, match="enable-faults"):

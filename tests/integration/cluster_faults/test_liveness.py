@@ -18,7 +18,7 @@ from tests.support.supervisor.toys import PATIENCE_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 IN_FLIGHT = [1] * 1000 + [50] * 10
 """The writes of each round. A gateway proposes at least one batch per round."""

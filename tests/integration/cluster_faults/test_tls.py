@@ -22,7 +22,7 @@ from trouped.net.tls import client_ca_list
 from trouped.pytest_trouped.client import CallError
 from trouped.pytest_trouped.cluster import ClusterMember
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +87,6 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
     assert ("Acceptable client certificate CA names" in shown) == bool(client_ca_list.openssl())
 
 
-@pytest.mark.slow
 def test_members_survive_kills_as_those_without_tls(cluster: Cluster, figure: Figure) -> None:
     history = History(judge)
     history.begin(cluster.client(cluster.leader()))
@@ -100,7 +99,6 @@ def test_members_survive_kills_as_those_without_tls(cluster: Cluster, figure: Fi
     figure("shortest failover, s", min(gaps), DEFAULT_ELECTION_SECONDS)
 
 
-@pytest.mark.slow
 def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -129,7 +127,6 @@ def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
     cluster.wait_ready()
 
 
-@pytest.mark.slow
 def test_auto_tls_needs_no_certificate_files(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, size=2, flags=["--peer-auto-tls"]) as cluster,

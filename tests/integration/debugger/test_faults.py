@@ -88,7 +88,7 @@ def test_peers_disarm_the_injected_alarm_of_a_dead_member(tmp_path, ending):
         eventually(lambda: not any(tmp_path.glob("**/injected-alarm-*")), "it is forgotten")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_without_the_flag_disarms_the_injected_alarm(tmp_path):
     with Member(tmp_path, flags=["--enable-faults"]) as member:
         member.faults.fill_quota(3600)

@@ -94,7 +94,7 @@ def listed_and_handled(member, actor):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_actor_handles_what_peek_has_listed(three):
     first, second, third = (writing(member, 0.005) for member in three.members)
     with first, second, third:

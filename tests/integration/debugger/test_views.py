@@ -79,6 +79,7 @@ def test_calls_are_a_gateways_input(three, leader):
     assert after.call.since(before.call).count >= 200
 
 
+@pytest.mark.slow
 def test_explain_shows_the_time_that_a_call_spends_in_its_gateway(three, leader):
     client = three.client(leader)
     for batch in range(40):

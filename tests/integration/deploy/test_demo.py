@@ -122,7 +122,7 @@ def test_the_page_stops_and_starts_a_member_with_the_fault_key(
     assert re.findall(r"(m\d) has stopped", output.read_text()) == ["m2"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_member_outlives_a_killed_demo(demo: subprocess.Popen[bytes], tmp_path: Path) -> None:
     pids = process_tree(demo.pid)
 

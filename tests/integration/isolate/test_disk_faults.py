@@ -193,7 +193,7 @@ def test_sync_fault_is_rejected_for_an_actor_that_never_syncs(
         inject(member.view, verb, actor)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Member) -> None:
     before = member.actors()

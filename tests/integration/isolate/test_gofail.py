@@ -140,7 +140,7 @@ def test_variables_without_enable_faults_are_ignored_and_logged(
         assert "ignored: start the member with --enable-faults" in said
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_failpoints_from_the_environment_fire_and_expire(
     tmp_path: Path,
 ) -> None:

@@ -108,7 +108,7 @@ def test_troupectl_inspects_an_isolated_actor_like_a_member(
     eventually(lambda: applier.metric(ApplierState.applied_index) == 2, "the board says so")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_faults_affect_only_the_isolated_actor(applier: IsolatedActor) -> None:
     applier.fault("slow", ms=1000, **{"for": 30.0})
     began = time.monotonic()

@@ -237,6 +237,7 @@ def test_a_refused_recording_leaves_no_file_and_replaces_none(leader, tmp_path):
     assert (os.listdir(tmp_path), (tmp_path / "old").read_text()) == (["old"], "kept")
 
 
+@pytest.mark.slow
 def test_a_frozen_tool_neither_stops_the_member_nor_counts_as_a_crash(leader, tmp_path):
     def restarts():
         return leader.log.count("to begin or end a recording")

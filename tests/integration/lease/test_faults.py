@@ -20,7 +20,7 @@ from tests.support.lease.ledger import Ledger
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.pytest_trouped.member import Member
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 FLAGS = ("--heartbeat-interval=50", "--election-timeout=500")
 CATCHUP_ENTRIES = 10
@@ -88,12 +88,10 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield running
 
 
-@pytest.mark.long
 def test_attachments_outlive_every_actor_and_the_member(member: Member) -> None:
     kill_everything(member, rounds=1, requests=40)
 
 
-@pytest.mark.slow
 def test_attachments_outlive_many_rounds_of_kills(member: Member) -> None:
     kill_everything(member, ROUNDS, requests=200)
 
@@ -151,18 +149,15 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.mark.slow
 def test_attachments_come_with_a_snapshot(cluster: Cluster) -> None:
     install(cluster, requests=300)
 
 
-@pytest.mark.slow
 def test_attachments_come_with_many_snapshots(cluster: Cluster) -> None:
     for number in range(ROUNDS):
         install(cluster, requests=600, number=number)
 
 
-@pytest.mark.slow
 def test_attachments_outlive_kills_of_actors_anywhere_in_a_cluster(cluster: Cluster) -> None:
     with ledger(*cluster.endpoints) as workload:
         for _ in range(ROUNDS):

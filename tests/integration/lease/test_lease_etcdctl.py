@@ -13,7 +13,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +34,6 @@ def grant_on_both(both: Both, lease: int, ttl: int) -> str:
     return f"{lease:016x}"
 
 
-@pytest.mark.long
 def test_a_lease_from_its_grant_to_its_end(both: Both) -> None:
     lease = grant_on_both(both, 0x1234ABCD, 1000)
     both("put", "b", "1", f"--lease={lease}")
@@ -67,7 +66,6 @@ def test_odd_grants(both: Both, arguments: tuple[str, ...]) -> None:
     assert (printed[0].status, printed[0].errors) == (printed[1].status, printed[1].errors)
 
 
-@pytest.mark.slow
 def test_etcdctl_keeps_a_lease_alive(both: Both) -> None:
     one = both.member
 
@@ -87,7 +85,6 @@ def test_etcdctl_keeps_a_lease_alive(both: Both) -> None:
         assert value == b"v"
 
 
-@pytest.mark.slow
 def test_a_hundred_thousand_leases_can_be_listed(both: Both) -> None:
     one: Etcdctl = both.member
     with Client(one.member.endpoint) as client:

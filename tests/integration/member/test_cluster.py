@@ -71,7 +71,7 @@ def test_the_peer_port_serves_http_endpoints(cluster: Cluster) -> None:
             assert {one["name"] for one in json.load(response)} == {"m1", "m2", "m3"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_auto_compaction_works_despite_frequent_leader_changes(
     cluster: Cluster,
 ) -> None:
@@ -173,6 +173,7 @@ def test_a_member_without_a_quorum_reports_no_leader(cluster: Cluster, figure: F
     assert cluster.client(left).answer(put).ok
 
 
+@pytest.mark.slow
 def test_a_member_without_a_quorum_hashes_defragments_and_lists_leases(cluster: Cluster) -> None:
     left, *others = cluster.members
     cluster.client(left).call(pb.LeaseGrantRequest(ID=77, TTL=600), pb.LeaseGrantResponse)

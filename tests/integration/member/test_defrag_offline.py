@@ -73,7 +73,7 @@ def test_a_stopped_member_is_defragmented(member: Member) -> None:
         assert client.get(b"kept") == b"value"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_startup_defragments_only_above_the_threshold(member: Member) -> None:
     with Client(member.endpoint) as client:
         fill_and_empty(client)

@@ -78,6 +78,7 @@ def test_an_endpoint_may_have_a_path(binary: str, member: Member, etcd_member: M
             assert etcdctl.run("get", "k", "--print-value-only").out == "v\n"
 
 
+@pytest.mark.slow
 def test_an_endpoint_may_be_a_unix_socket(binary: str, tmp_path: Path) -> None:
     member = Member(tmp_path)
     member.client_port, member.peer_port = free_port(), free_port()
@@ -132,6 +133,7 @@ def test_put_of_an_empty_key_is_refused(both: Both) -> None:
     assert "key is not provided" in both("put", "", "v", status=1).errors[0]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fruit")
 @pytest.mark.parametrize("form", FORMATS)
 def test_get_prints_alike_in_every_format(both: Both, form: str) -> None:
@@ -168,6 +170,7 @@ def test_get_counts_only(both: Both) -> None:
     assert '"Count" : 4' in both("get", "/fruit", "--prefix", "--count-only", "-w", "fields").out
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fruit")
 @pytest.mark.parametrize("target", ["KEY", "VERSION", "CREATE", "MODIFY", "VALUE"])
 def test_get_sorts(both: Both, target: str) -> None:
@@ -233,6 +236,7 @@ def test_txn_prompts_when_interactive(both: Both) -> None:
     assert both("get", "a key").out == 'a key\na "value"\n'
 
 
+@pytest.mark.slow
 def test_txn_compares_every_target(both: Both) -> None:
     both("put", "target", "v")
     for condition in (
@@ -251,6 +255,7 @@ def test_txn_refuses_to_put_a_key_twice(both: Both) -> None:
     assert printed.errors == ("Error: etcdserver: duplicate key given in txn request",)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--physical=true",)])
 def test_compaction_discards_old_revisions(both: Both, flags: tuple[str, ...]) -> None:
     for number in range(5):

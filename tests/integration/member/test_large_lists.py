@@ -39,7 +39,7 @@ from trouped.pytest_trouped.client import OPTIONS, RANGE_STREAM, Client
 from trouped.pytest_trouped.member import Member, trouped_binary
 from trouped.transport.local.cgroup import Cgroup
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 MIB: Final = 1 << 20
 SECONDS: Final = 120.0
 SMALL_KEYS: Final = 100 * 128
@@ -137,7 +137,6 @@ def unread_calls(member: Member, path: str, request: Any, count: int) -> socket.
     return connection
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_",
     [pb.RangeRequest(**LARGE), pb.RangeRequest(**LARGE, **BY_MOD), txn_of(*[SMALL] * 20)],
@@ -161,7 +160,6 @@ def test_a_write_that_would_read_too_much_is_refused(member: Member) -> None:
     assert len(ask(member, put_and_list(10)).message.responses[1].response_range.kvs) == 10
 
 
-@pytest.mark.slow
 def test_concurrent_writes_that_list_take_turns(member: Member) -> None:
     def count() -> int:
         operations = [{"request_put": {"key": b"a"}}, {"request_range": LARGE | {"limit": 16}}]
@@ -178,7 +176,6 @@ def test_concurrent_lists_take_turns(member: Member) -> None:
     assert together(8, count) == [60] * 8
 
 
-@pytest.mark.slow
 def test_concurrent_txns_of_single_keys_take_turns(member: Member) -> None:
     request = txn_of(*[{"key": b"/large/%04d" % number} for number in range(100)])
 
@@ -200,7 +197,6 @@ def test_a_stream_delivers_everything(member: Member) -> None:
     assert sum(kvs for kvs, _ in counts) == counts[-1][1] >= 300
 
 
-@pytest.mark.slow
 def test_json_lists_are_served_or_refused(member: Member) -> None:
     def count() -> int:
         return len(post(member, "/v3/kv/range", LARGE | {"limit": 80})[1]["kvs"])
@@ -211,7 +207,6 @@ def test_json_lists_are_served_or_refused(member: Member) -> None:
     assert together(3, count) == [80] * 3
 
 
-@pytest.mark.slow
 def test_v2_listings_are_served_or_refused(member: Member) -> None:
     def listing(path: str = "/top/0") -> Any:
         with V2Client(member.endpoint, SECONDS) as v2:
@@ -225,7 +220,6 @@ def test_v2_listings_are_served_or_refused(member: Member) -> None:
     assert together(10, lambda: len(listing()["node"]["nodes"])) == [4] * 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "request_", "connections", "calls"),
     [

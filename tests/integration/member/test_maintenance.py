@@ -12,7 +12,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import SCALE_VARIABLE
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 VALIDATE, ENABLE, CANCEL = range(3)
 TIMEOUT_SECONDS = 60.0
 
@@ -48,7 +48,6 @@ def test_a_downgrade_lowers_the_version_until_it_is_cancelled(client: Client) ->
     assert downgrade(client, VALIDATE, "3.6").startswith("OK")
 
 
-@pytest.mark.slow
 def test_a_full_member_that_is_compacted_and_defragmented_gets_smaller(tmp_path: Path) -> None:
     """Defragmentation finishes although no put is applied and moved pages refill the SQLite WAL."""
     value = b"x" * 100_000

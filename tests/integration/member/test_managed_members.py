@@ -114,7 +114,7 @@ def test_a_peer_certificate_or_key_is_the_right_to_join(tmp_path: Path, protecti
         assert "user name is empty" in leave("m2", f"--endpoints={first.endpoint}").stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_joins_and_leaves_for_good(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (first,), founders = cluster.members, ids(cluster)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.member.tls import HEALTHY, SecureMember, connect, health
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 SUITE = "TLS_CHACHA20_POLY1305_SHA256"
 CONFIGURATION = """\
@@ -43,8 +43,8 @@ class LaunchedMember(SecureMember):
     "launcher",
     [
         "module",
-        pytest.param("script", marks=pytest.mark.long),
-        pytest.param("entry point", marks=pytest.mark.long),
+        "script",
+        "entry point",
     ],
 )
 def test_openssl_conf_does_not_choose_the_ciphers(

@@ -16,7 +16,7 @@ import pytest
 
 from trouped.pytest_trouped.member import Member, distro_binary
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 OURS = "http://dashboard.example:8080"
 REQUESTS = [

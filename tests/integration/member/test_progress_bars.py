@@ -11,7 +11,7 @@ from tests.support.member.backup import TROUPECTL
 from tests.support.terminal import on_terminal
 from trouped.pytest_trouped.member import Member
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 ERASE_LINE = b"\x1b[2K"
 SLOW_WORK = """
 import time

@@ -18,7 +18,7 @@ from trouped.etcdpb.health_pb2 import HealthCheckResponse
 from trouped.pytest_trouped.client import OPTIONS
 from trouped.pytest_trouped.member import Member
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 LONG = pytest.mark.long
 
 
@@ -69,7 +69,6 @@ def test_the_first_requests_after_ready_succeed(
         cluster.stop()
 
 
-@LONG
 def test_a_gateway_that_cannot_open_its_session_yet_reports_the_members_health(
     tmp_path: Path,
 ) -> None:

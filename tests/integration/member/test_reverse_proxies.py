@@ -20,7 +20,7 @@ from tests.support.watch.streams import Watches
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 # Each serves gRPC in plaintext on {grpc} and HTTP/1.1 on {http}. HAProxy and Caddy offer the member
 # both protocols and send everything by the one that it chooses.

@@ -90,7 +90,7 @@ def test_a_defragmentation_survives_the_kill_of_an_actor(tmp_path: Path, victim:
         assert client.call(pb.HashKVRequest(), pb.HashKVResponse, TIMEOUT_SECONDS).hash == hashed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_long_keys_take_no_overflow_pages(tmp_path: Path) -> None:
     keys = 8000
     with Member(tmp_path) as member:

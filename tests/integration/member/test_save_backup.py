@@ -19,7 +19,7 @@ from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def save(path: Path, *flags: str, **environ: str) -> subprocess.CompletedProcess[str]:
@@ -29,7 +29,6 @@ def save(path: Path, *flags: str, **environ: str) -> subprocess.CompletedProcess
     )
 
 
-@pytest.mark.long
 def test_the_backup_has_etcdctls_format(member: Member, client: Client, tmp_path: Path) -> None:
     client.put(b"big", os.urandom(300_000))
     path = tmp_path / "backup.db"
@@ -85,7 +84,6 @@ def test_https_to_a_plaintext_port_reports_a_handshake_failure(
     assert "authentication handshake failed" in result.stderr
 
 
-@pytest.mark.long
 def test_it_works_on_a_grpc_only_client_port(tmp_path: Path) -> None:
     member = Member(tmp_path / "member")
     member.flags.append(f"--listen-client-http-urls=http://127.0.0.1:{free_port()}")
@@ -95,7 +93,6 @@ def test_it_works_on_a_grpc_only_client_port(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.long
 def test_it_works_with_tls_and_a_password(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     pair = authority.issue("member")

@@ -281,6 +281,7 @@ def exchange(port: int, data: bytes) -> bytes:
         return answer
 
 
+@pytest.mark.slow
 def test_the_wrong_scheme_gets_the_same_response_as_from_etcd(
     secure: SecureMember, tmp_path: Path, member: Member, etcd_member: Member
 ) -> None:

@@ -16,7 +16,7 @@ from tests.support.member.patched import patched_trouped
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.member import Member
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 TTL = 4
 SKEWS = (0, 660, -660)
 INVALID = "UNAUTHENTICATED: etcdserver: invalid auth token"

@@ -46,6 +46,7 @@ def nested(depth: int, innermost: str = "{}") -> str:
     return '{"success":[{"request_txn":' * depth + innermost + "}]}" * depth
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [
@@ -64,6 +65,7 @@ def test_the_deepest_txn_is_answered(member: Member, body: str) -> None:
     assert json.dumps(answer).count("response_txn") == body.count("request_txn")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("depth", [51, 127, 200])
 def test_a_deeper_txn_is_refused_as_too_many_operations(member: Member, depth: int) -> None:
     status, answer = post(member, "/v3/kv/txn", nested(depth))
@@ -86,6 +88,7 @@ def test_an_incomplete_websocket_upgrade_is_an_ordinary_request(
     assert answers.endswith(b'{"health":"true","reason":""}')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("written", "lease"),
     [
@@ -105,6 +108,7 @@ def test_json_numbers_are_exact(member: Member, written: str, lease: int | None)
     assert (status, answer.get("ID")) == ((400, None) if lease is None else (200, str(lease)))
 
 
+@pytest.mark.slow
 def test_a_client_that_sends_too_much_before_it_reads_gets_413(member: Member) -> None:
     assert post(member, "/v3/kv/put", " " * 30_000_000)[0] == 413
 
@@ -137,6 +141,7 @@ def test_hundreds_of_large_puts_on_one_connection_succeed(tmp_path: Path) -> Non
         assert [str(answer) for put in puts if not (answer := put()).ok] == []
 
 
+@pytest.mark.slow
 def test_thousands_of_range_reads_at_once_succeed(client: Client) -> None:
     request = pb.RangeRequest(key=b"none", range_end=b"nonf")
 
@@ -145,7 +150,7 @@ def test_thousands_of_range_reads_at_once_succeed(client: Client) -> None:
     assert [str(answer) for read in reads if not (answer := read()).ok] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_slowly_read_response_survives_sigterm_beside_a_watch(tmp_path: Path) -> None:
     with Member(tmp_path) as member, socket.socket() as link:
         with Client(member.endpoint) as client:

@@ -17,7 +17,7 @@ from tests.support.member.v2_client import V2Client
 from tests.support.member.v2_load import CLIENTS, QueueWriters, Stream
 from trouped.etcdpb import rpc_pb2 as pb
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield found
 
 
-@pytest.mark.long
 def test_killing_actors_loses_and_duplicates_no_write(cluster: Cluster) -> None:
     member, other = cluster.members[:2]
     with V2Client(other.endpoint) as client:
@@ -58,7 +57,6 @@ def test_killing_actors_loses_and_duplicates_no_write(cluster: Cluster) -> None:
     assert seen == names[: len(seen)]
 
 
-@pytest.mark.long
 def test_keys_expire_once_and_identically_on_all_members(cluster: Cluster) -> None:
     leader = cluster.leader()
     with V2Client(cluster.members[0].endpoint) as client:

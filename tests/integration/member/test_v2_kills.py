@@ -19,7 +19,7 @@ from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import ClusterMember
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 ROUNDS_SLOW = 60
 BEHIND_MAX = 500  # events; a watcher more than 1000 events behind cannot resume
@@ -122,7 +122,6 @@ def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return [{name: node[name] for name in node if name != "ttl"} for node in nodes]
 
 
-@pytest.mark.long
 def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: Figure) -> None:
     with (
         Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
@@ -136,7 +135,6 @@ def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: F
         figure("delay of an expiry, s", late, LATE_SECONDS)
 
 
-@pytest.mark.slow
 def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
     rng = Random(seeds.FRESH)
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:

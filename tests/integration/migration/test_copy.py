@@ -393,7 +393,7 @@ def test_responses_that_wait_for_the_copy_are_limited_in_bytes(tmp_path):
         target.wait_for(lambda: ours.answer(txn).ok, "a large response")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_source_with_a_nospace_alarm_is_not_fenced(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (theirs,) = clients(source)
@@ -406,7 +406,7 @@ def test_source_with_a_nospace_alarm_is_not_fenced(tmp_path):
         assert target.report("promote")["phase"] == "promoted"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cluster_with_data_of_its_own_copies_nothing(tmp_path):
     with Cluster(tmp_path / "own", 1) as cluster:
         (member,) = cluster.members

@@ -100,6 +100,7 @@ def test_a_healthy_cluster_shows_no_red_or_amber(cluster: Cluster, browser: Brow
             browser.until(f"{ALARMING}.length === 0")
 
 
+@pytest.mark.slow
 def test_mailboxes_are_in_view_without_findings(cluster: Cluster, browser: Browser) -> None:
     open_page(browser, cluster.members[0])
     show_altered(browser, "")
@@ -111,6 +112,7 @@ def test_mailboxes_are_in_view_without_findings(cluster: Cluster, browser: Brows
         )
 
 
+@pytest.mark.slow
 def test_figures_agree_with_the_findings(cluster: Cluster, browser: Browser) -> None:
     open_page(browser, cluster.members[0])
     show_altered(
@@ -130,6 +132,7 @@ def test_figures_agree_with_the_findings(cluster: Cluster, browser: Browser) -> 
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 def test_all_members_appear_through_one_port_and_names_stay_text(
     cluster: Cluster, browser: Browser
 ) -> None:
@@ -157,6 +160,7 @@ def test_all_members_appear_through_one_port_and_names_stay_text(
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 def test_every_column_is_explained(cluster: Cluster, browser: Browser) -> None:
     open_page(browser, cluster.members[0])
 
@@ -174,6 +178,7 @@ def test_every_column_is_explained(cluster: Cluster, browser: Browser) -> None:
     assert heads == glossary
 
 
+@pytest.mark.slow
 def test_click_kills_the_leaders_raft_node_and_the_election_shows(
     cluster: Cluster, browser: Browser
 ) -> None:

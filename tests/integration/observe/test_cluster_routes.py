@@ -203,7 +203,7 @@ def test_trace_shows_a_put_on_several_members_in_perfettos_format(
     assert "no such request" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_slowest_requests_keep_their_stages_after_the_recorders_have_moved_on(
     cluster: Cluster, m1: ClusterMember
 ) -> None:
@@ -262,7 +262,7 @@ def test_member_that_is_cut_off_can_still_be_watched_and_healed(m1: ClusterMembe
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     ["tree", "edges", "events", "explain --kept", "health", "crash list", "page",
@@ -281,6 +281,7 @@ def test_commands_show_the_same_through_endpoints_as_locally(
     assert run([f"--endpoints={m1.url}", "--command-timeout=60s", *line.split()]) == 0
 
 
+@pytest.mark.slow
 def test_frozen_member_is_listed_with_its_lag(cluster: Cluster, m1: ClusterMember) -> None:
     with cluster.frozen(cluster.members[2]), writing(m1):
         found = overview_when(

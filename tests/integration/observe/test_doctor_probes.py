@@ -85,6 +85,7 @@ def test_wrong_advertised_url_is_named_and_the_endpoint_is_probed(tmp_path: Path
         assert f"Raft log at {member.endpoint}" in str(doctor(*flags)["checked"])
 
 
+@pytest.mark.slow
 def test_learner_is_unchecked_and_not_at_fault(tmp_path: Path) -> None:
     with Member(tmp_path / "m1") as voter, Client(voter.endpoint) as client:
         learner = Member(tmp_path / "m2", name="m2")
@@ -103,6 +104,7 @@ def test_learner_is_unchecked_and_not_at_fault(tmp_path: Path) -> None:
             learner.kill()
 
 
+@pytest.mark.slow
 def test_port_that_accepts_and_stays_silent_fails_the_probe(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -114,6 +116,7 @@ def test_port_that_accepts_and_stays_silent_fails_the_probe(
         assert Prober(ClientConfig(()), {}).probe("1", url).outcome is Outcome.FAILED
 
 
+@pytest.mark.slow
 def test_view_that_does_not_come_is_asked_for_again(member: Member) -> None:
     view, is_first, released = overview(local_members(member.view)), iter([True]), threading.Event()
 

@@ -168,6 +168,7 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield made
 
 
+@pytest.mark.slow
 def test_verdict_names_the_batch_operations_and_the_blocking_work(member: Member) -> None:
     view = member.view
     with Client(member.endpoint) as client:
@@ -196,6 +197,7 @@ def test_verdict_names_the_batch_operations_and_the_blocking_work(member: Member
         eventually(waited, "a put waits behind it", 180.0)
 
 
+@pytest.mark.slow
 def test_put_queued_behind_pruning_is_explained(member: Member) -> None:
     view = member.view
     spans: list[dict[str, Any]] = []

@@ -12,6 +12,8 @@ from trouped.observe.member_view import INFO_FILE, RUN_DIRECTORY_LOST, MemberVie
 from trouped.observe.peek import ask_actor
 from trouped.pytest_trouped.member import Member
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.e2e
 def test_exception_of_an_actor_and_a_deleted_run_directory_are_reported(tmp_path: Path) -> None:

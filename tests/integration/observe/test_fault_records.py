@@ -124,7 +124,7 @@ def test_faults_of_an_actor_end_with_its_process(m1) -> None:
     assert m1.faults.hits(killed) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_freeze_that_the_watchdog_ends_is_reported_with_its_real_duration(m1, capsys) -> None:
     where, before = f"--run-dir={m1.view.run_dir}", m1.faults.incarnation("lessor")
 
@@ -164,7 +164,7 @@ def test_fault_is_audited_by_whichever_route_it_arrives(pair: Cluster, m1) -> No
     assert '"list"' not in audit_log(m1).read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_fault_that_kills_the_process_that_serves_it_is_audited(pair: Cluster, m1) -> None:
     fault(m1, "m2", verb="kill", target="transport")
 

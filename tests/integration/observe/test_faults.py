@@ -184,6 +184,7 @@ def test_slow_fault_lasts_for_its_duration(view: MemberView, client: Client) -> 
     eventually(lambda: put(client) < 0.2, "it is quick again")
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_p99_fault_raises_the_p99_but_not_the_median(
     view: MemberView, client: Client, figure: Figure
@@ -203,7 +204,7 @@ def test_p99_fault_raises_the_p99_but_not_the_median(
     figure("p99, ms", p99 / 1e6, 200)  # the histograms are accurate to a factor of two
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_client_timeout_is_counted_as_expired(view: MemberView, client: Client) -> None:
     before = view.sample("gateway-0").expired

@@ -23,7 +23,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 from trouped.transport.shm.table import Cell, Edge, State
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 FLOOD = 700
 SENDER, RECEIVER = "applier", "compactor"
 WINDOW_SECONDS = 10.0
@@ -157,7 +157,6 @@ def suspend(view: MemberView, name: str) -> None:
     eventually(lambda: view.sample(name).state == "suspended", f"{name} is suspended")
 
 
-@pytest.mark.long
 def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     member: Member, view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -211,7 +210,6 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     assert shown["handled_per_second"] == (others + FLOOD) / WINDOW_SECONDS
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("member", ["--stuck-detection=true"], indirect=True)
 def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replaced(
     member: Member, view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
@@ -278,7 +276,6 @@ def depths_agree(member: Member, view: MemberView) -> bool:
     return scraped == {name: view.sample(name).depth for name in view.actors()}
 
 
-@pytest.mark.slow
 @pytest.mark.long  # a scrape caches the figures of memory for five seconds
 def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
     member: Member, view: MemberView, client: Client

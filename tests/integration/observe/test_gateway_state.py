@@ -20,7 +20,7 @@ from trouped.observe.state import state
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 VALUE = b"x" * 200_000
 WRITTEN = 60
 """This many values exceed what the client and the kernel buffer without reading."""
@@ -88,7 +88,6 @@ def test_streams_connections_and_watchers_are_counted_exactly(
     eventually(is_idle, "all of it is gone")
 
 
-@pytest.mark.long
 def test_a_client_that_does_not_read_is_the_slowest_cursor(member: Member) -> None:
     with Client(member.endpoint) as client, Watches(member.endpoint) as watches:
         lazy, quick = watches.stream(), Watches(member.endpoint)

@@ -76,7 +76,7 @@ def value_of(browser: Browser, key: str) -> str:
     return "".join(browser.evaluate(texts("#key-value")))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_folders_have_exact_counts_and_pages_miss_no_key(member: Member, browser: Browser) -> None:
     open_keys(browser, member)
     assert browser.evaluate(NAMES) == ["/app/", "/many/", "/odd/", "/secret/", "top"]
@@ -124,7 +124,7 @@ def test_any_key_and_value_stays_text(member: Member, browser: Browser, width: i
     browser.check_no_problems()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_history_crosses_deletions_and_ends_at_the_compaction(
     member: Member, browser: Browser
 ) -> None:

@@ -215,7 +215,7 @@ def test_rates_cover_at_least_half_a_second_after_the_first_sample(
     assert before < now
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 @browser_needed
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
@@ -263,6 +263,7 @@ BUSY = """document.querySelectorAll("#rows td:last-child").forEach(one => {
 """JavaScript that shows a long message name for every actor, until the next refresh."""
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @browser_needed
 def test_page_fits_any_window(member: Member, browser: Browser) -> None:
@@ -289,6 +290,7 @@ def test_restart_tooltip_shows_a_limit_except_for_gateways(
     browser.check_no_problems()
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 @browser_needed
 def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> None:

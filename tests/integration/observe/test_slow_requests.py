@@ -216,7 +216,7 @@ def test_captures_resume_after_their_time_budget_was_used_up(trace: RecordWriter
     assert len(monitor.to_list()["slowest"]) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_a_slow_put_is_kept_and_logged(tmp_path: Path) -> None:
     flags = ["--enable-faults", "--warning-unary-request-duration=150ms"]

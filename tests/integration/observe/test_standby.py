@@ -28,7 +28,7 @@ from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, free_port, freeze_all
 from trouped.transport.shm.table import Cell
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 GATEWAY, STANDBY = "gateway-0", "gateway-1"
 CORES = 2
 """A number of cores for which a member runs one gateway and a standby."""
@@ -125,7 +125,6 @@ def clients_of(view: MemberView, name: str) -> int:
     return view.shm.get(name, Cell.CONNECTIONS)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stick", [stop, hang])
 def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     member: Member,
@@ -157,7 +156,6 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     figure("slowest response, s", max(longest.values()), ANSWER_SECONDS_MAX)
 
 
-@pytest.mark.slow
 def test_suspended_gateway_is_bypassed_but_not_killed(
     member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
@@ -220,7 +218,6 @@ def test_many_clients_are_served_and_counted_once(
     figure("smaller share of the clients", least, crowd // 3, at_least=True)
 
 
-@pytest.mark.slow
 def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
     member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
@@ -245,7 +242,6 @@ def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
     figure("slowest scrape, s", max(scraped), 0.25)
 
 
-@pytest.mark.slow
 def test_killed_or_stopped_standby_does_not_affect_clients(
     member: Member, view: MemberView, metrics: str, figure: Figure
 ) -> None:
@@ -282,7 +278,6 @@ def test_killed_or_stopped_standby_does_not_affect_clients(
     figure("slowest put, s", max(new, *took), ANSWER_SECONDS_MAX)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
 @pytest.mark.parametrize(
     ("where", "stick"),

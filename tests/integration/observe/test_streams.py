@@ -163,6 +163,7 @@ def test_unknown_stream_is_not_found(member: Member, path: str) -> None:
         assert stream.answer.status == 404
 
 
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(
     tmp_path: Path, figure: Figure

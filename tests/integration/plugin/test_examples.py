@@ -129,6 +129,7 @@ def test_the_plugin_imports_nothing_expensive_unless_used(tmp_path: Path) -> Non
     assert code == 0, printed
 
 
+@pytest.mark.slow
 def test_nothing_is_left_running(tmp_path: Path) -> None:
     (tmp_path / "test_leaving.py").write_text(
         "def test_it(isolated_actor):\n"

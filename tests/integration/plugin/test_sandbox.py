@@ -142,7 +142,7 @@ def test_a_cluster_shares_faults_and_restarts_member_by_member(folder):
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_parallel_sandboxes_leave_nothing_however_they_end(folder):
     with ExitStack() as stack:
         terminated = stack.enter_context(spawned("--until-signal", stdin=DEVNULL))

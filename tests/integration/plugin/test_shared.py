@@ -271,7 +271,7 @@ def test_flags(shared_member, flags):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_markers_apply_and_nothing_outlives_the_run(tmp_path: Path) -> None:
     (tmp_path / "test_marked.py").write_text(MARKED_TESTS)
 

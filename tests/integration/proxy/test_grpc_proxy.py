@@ -174,7 +174,7 @@ def test_every_watcher_gets_each_event_once_and_in_order(
     eventually(lambda: watchers(member) == 1, "all share one watch in the end")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_client_that_does_not_read_does_not_block_others(
     watches: Watches, proxy: Proxy, client: Client
 ) -> None:
@@ -194,7 +194,7 @@ def test_client_that_does_not_read_does_not_block_others(
         assert [event[0] for event in slow.events(60)] == revisions
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_unread_responses_do_not_accumulate_in_the_proxy(tmp_path: Path) -> None:
     """A client asks for 300 MB at once, and reads none of it."""
     with (
@@ -298,7 +298,7 @@ def test_watches_go_on_when_the_member_is_back(tmp_path: Path) -> None:
         assert idle.events(1)[0][0] == revisions[2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_when_a_member_is_killed_the_next_one_serves(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path / "c") as cluster,
@@ -319,7 +319,7 @@ def test_when_a_member_is_killed_the_next_one_serves(tmp_path: Path) -> None:
         assert stream.events(1)[0][2] == b"k"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @needs_etcdctl
 def test_watches_of_users_go_on_when_the_member_has_forgotten_their_tokens(tmp_path: Path) -> None:
     """etcd forgets its simple tokens when it restarts."""
@@ -347,6 +347,7 @@ def test_watches_of_users_go_on_when_the_member_has_forgotten_their_tokens(tmp_p
             watching.communicate()
 
 
+@pytest.mark.slow
 @needs_etcdctl
 def test_clients_recover_after_the_proxy_is_killed(member: Member, tmp_path: Path) -> None:
     flags = ("grpc-proxy", f"--endpoints={member.endpoint}")
@@ -434,7 +435,7 @@ def test_deeply_nested_txns_are_answered_below_a_namespace(member: Member, tmp_p
                 txn(nested(depth, get), timeout=60)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @needs_etcdctl
 def test_tls_is_spoken_on_both_sides(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")

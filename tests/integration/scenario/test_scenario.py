@@ -99,6 +99,7 @@ def test_dry_run_prints_the_plan(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["test.yaml"]
 
 
+@pytest.mark.slow
 def test_member_that_loses_writes_is_caught(tmp_path: Path) -> None:
     text = "cluster: {size: 1}\nload: {duration: 0.3s, timeout: 30s, mix: {insert: 1}}\n"
 
@@ -109,7 +110,7 @@ def test_member_that_loses_writes_is_caught(tmp_path: Path) -> None:
     assert "violated</span></h1>" in (tmp_path / "test.html").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_that_drops_events_is_caught(tmp_path: Path) -> None:
     code, printed = run(tmp_path, SHORT, broken(tmp_path, DROPS_EVENTS))
 
@@ -145,6 +146,7 @@ def test_member_that_serves_stale_reads_is_caught_and_shown(tmp_path: Path) -> N
             browser.check_no_problems()
 
 
+@pytest.mark.slow
 def test_given_cluster_keeps_its_keys_and_other_clients_notice_nothing(member, tmp_path) -> None:
     text = SHORT + "faults: [{at: 0, fault: lose-response, ratio: 0.5, for: 0.5s}]\n"
     answers, done = [], threading.Event()
@@ -211,7 +213,7 @@ def test_interrupted_run_leaves_nothing_and_ignores_exported_endpoints(member, t
         assert not list(Path(temporary).glob("trouped-scenario-*"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_given_cluster_with_tls_and_a_password(tmp_path: Path) -> None:
     member = SecureMember(tmp_path / "member")
     member.flags += ["--enable-faults", "--bcrypt-cost=4"]
@@ -252,7 +254,7 @@ def test_given_members_are_found_by_role_and_name(cluster, tmp_path: Path, key_c
     assert cluster.members[1].faults.incarnation("applier") > before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_endpoints_of_only_some_members_are_refused(cluster, tmp_path: Path) -> None:
     code, printed = run(tmp_path, SHORT, f"--endpoints={','.join(cluster.endpoints[:2])}")
 
@@ -297,7 +299,7 @@ def test_run_whose_only_member_is_mostly_dead_is_undecided(tmp_path: Path) -> No
     assert (code, "undecided  answered calls" in printed) == (3, True), printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_pause_that_is_longer_than_expected_is_a_violation(member, tmp_path: Path) -> None:
     text = SHORT + "faults: [{at: 0.2s, fault: suspend, target: applier, for: 0.5s}]\n"
 

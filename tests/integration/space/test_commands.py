@@ -201,7 +201,7 @@ def test_only_administrators_see_keys(tmp_path: Path, capsys: pytest.CaptureFixt
         eventually(lambda: " root " in printed(capsys, "hot", *root), "the user is listed")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commands_work_over_mutual_tls(tmp_path: Path) -> None:
     authority, url = Authority(tmp_path), f"https://127.0.0.1:{free_port()}"
     pair, member = authority.issue("member"), Member(tmp_path)

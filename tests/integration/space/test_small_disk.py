@@ -21,7 +21,7 @@ from trouped.kv.errors import NO_SPACE, REQUEST_TOO_MANY_REQUESTS
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import distro_binary
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 MIB = 1 << 20
 LARGE, SMALL = 1_000_000, 1000
 PAGE = Path(__file__).parents[3] / "docs" / "operate" / "maintenance.md"
@@ -110,26 +110,17 @@ def restart_on_full_disk(cluster):
     eventually(lambda: any(member.serves() for member in cluster.members), "a read", SECONDS)
 
 
-def long(*values):
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
-def slow(*values):
-    return pytest.param(*values, marks=pytest.mark.slow)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes_mib", "flags", "value_bytes", "writers", "restarts"),
     [
         ([64], [], LARGE, 1, False),
-        long([128], managed("1h"), LARGE, 1, True),
-        long([128], [], LARGE, 100, True),
-        long([128] * 3, [], LARGE, 1, True),
-        slow([128] * 3, [], LARGE, 8, True),
-        slow([128] * 3, managed("1h"), LARGE, 8, False),
-        slow([128], [], SMALL, 8, True),
-        slow([1000], [], LARGE, 8, True),
+        ([128], managed("1h"), LARGE, 1, True),
+        ([128], [], LARGE, 100, True),
+        ([128] * 3, [], LARGE, 1, True),
+        ([128] * 3, [], LARGE, 8, True),
+        ([128] * 3, managed("1h"), LARGE, 8, False),
+        ([128], [], SMALL, 8, True),
+        ([1000], [], LARGE, 8, True),
     ],
 )
 def test_documented_commands_recover_a_disk_that_history_has_filled(
@@ -147,7 +138,7 @@ def test_documented_commands_recover_a_disk_that_history_has_filled(
         check_writable(cluster, 5)
 
 
-@pytest.mark.parametrize("flags", [slow([]), long(managed("0s"))])
+@pytest.mark.parametrize("flags", [[], managed("0s")])
 def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
     with on_volumes(tmp_path, [400], flags) as cluster:
         (member,) = cluster.members
@@ -162,10 +153,9 @@ def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
         check_writable(cluster, 5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes_mib", "value_bytes", "count"),
-    [long([128], LARGE, 200), slow([1000, 1000, 128], LARGE, 300), slow([128] * 3, SMALL, 1000)],
+    [([128], LARGE, 200), ([1000, 1000, 128], LARGE, 300), ([128] * 3, SMALL, 1000)],
 )
 def test_managed_space_writes_more_than_the_volume_holds(tmp_path, sizes_mib, value_bytes, count):
     with on_volumes(tmp_path, sizes_mib, managed("1s")) as cluster:
@@ -178,7 +168,6 @@ def test_managed_space_writes_more_than_the_volume_holds(tmp_path, sizes_mib, va
         assert any(actions(member)["compact"] for member in cluster.members)
 
 
-@pytest.mark.slow
 def test_smallest_volume_stops_the_writes_until_it_is_enlarged(tmp_path):
     with on_volumes(tmp_path, [1000, 1000, 160], managed("1h")) as cluster:
         client, small = cluster.client(cluster.members[0]), cluster.members[2]
@@ -193,7 +182,6 @@ def test_smallest_volume_stops_the_writes_until_it_is_enlarged(tmp_path):
         check_writable(cluster)
 
 
-@pytest.mark.long
 def test_other_files_on_one_members_volume_do_not_stop_the_cluster(tmp_path):
     with on_volumes(tmp_path, [300] * 3, managed("1h")) as cluster:
         client, full = cluster.client(cluster.leader()), cluster.followers()[0]

@@ -13,6 +13,7 @@ from trouped.pytest_trouped.cluster import Cluster
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has arenas"),
+    pytest.mark.slow,
 ]
 ARENA_BYTES = 64 << 20
 

@@ -16,7 +16,7 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
 
 ETCD: Final = distro_binary("etcd")
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 QUIET_SECONDS: Final = 0.4
 CANCELS: Final = 100_000
 GROWTH_BYTES: Final = 32 << 20
@@ -122,7 +122,6 @@ SCENARIOS: Final[tuple[Scenario, ...]] = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_odd_requests_are_answered_as_etcd_does(both: list[Member], scenario: Scenario) -> None:
     with ExitStack() as stack:
@@ -153,7 +152,6 @@ def test_a_negative_start_is_refused_and_takes_no_id(watches: Watches, start: in
     assert (taken.watch_id, taken.canceled) == (3, False)
 
 
-@pytest.mark.slow
 def test_a_flood_of_cancels_and_refused_watchers_costs_no_memory(
     member: Member, client: Client, watches: Watches
 ) -> None:
