@@ -23,9 +23,6 @@ from tests.mutation.sample import Mutant, draw, equivalents
 from tests.mutation.sandbox import STATE
 from tests.mutation.saved import Saved
 
-SELF_TESTS = "not a_planted_bug and not repeats_its_trace and not enter_most_functions"
-"""These test the simulation itself, and could fail for a harmless change."""
-
 
 class Campaign:
     """A pytest plugin that judges mutants instead of running the collected tests once."""
@@ -113,7 +110,7 @@ def main() -> int:
     options = parse()
     campaign = Campaign(options)
     with tempfile.TemporaryDirectory(prefix="mutants-") as scratch:
-        arguments = [*options.tests, "-m", options.marks, "-k", SELF_TESTS, "-q", "--no-summary"]
+        arguments = [*options.tests, "-m", options.marks, "-q", "--no-summary"]
         arguments.append(f"--basetemp={scratch}")
         return pytest.main(arguments, plugins=[campaign]) or int(campaign.failed)
 

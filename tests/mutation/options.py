@@ -19,7 +19,6 @@ def parse() -> argparse.Namespace:
     add("--jobs", type=int, default=3)
     add("--seconds", type=float, default=10, help="for one mutant's tests without processes")
     add("--process-seconds", type=float, default=60, help="for one mutant's other tests")
-    add("--long", action="store_true", help="also use the tests that are marked `long`")
     add("--operators", nargs="+", choices=OPERATORS, default=OPERATORS)
     add("--tests", nargs="+", default=["tests/"])
     add("--survivors", action="store_true", help="skip mutants that were ever caught or explained")
@@ -27,6 +26,6 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     is_core = all(path.startswith(CORE) for path in options.paths)
     options.goal = CORE_GOAL if is_core else WIRING_GOAL
-    left_out = ["slow", "alone", *["long"] * (not options.long), *["e2e"] * is_core]
+    left_out = ["slow", *["long", "e2e"] * is_core]
     options.marks = " and ".join(f"not {mark}" for mark in left_out)
     return options

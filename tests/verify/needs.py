@@ -42,7 +42,7 @@ def missing() -> Iterator[str]:
     if find_spec("boto3") is None:
         yield "the development tools: make install"
     if not shutil.which(os.environ.get("ETCD_3_7", "")):
-        yield "etcd 3.7.1: set ETCD_3_7 to the path of its binary"
+        yield "etcd 3.7.1: set ETCD_3_7 to the path of its binary, which has its etcdctl beside it"
     if os.geteuid():
         yield "root, for network namespaces, mounts and cgroups"
     if reason := why_not(BASE):
