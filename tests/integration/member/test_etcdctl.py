@@ -49,20 +49,22 @@ def one(binary: str, member: Member) -> Etcdctl:
 
 @pytest.fixture
 def fruit(both: Both) -> Iterator[None]:
-    """Keys written out of key order. All keys are deleted afterwards."""
+    """The only keys, written out of key order. All keys are deleted afterwards."""
     with ExitStack() as stack:
         clients = [
             stack.enter_context(Client(each.member.endpoint))
             for each in (both.member, both.reference)
         ]
+        everything = pb.DeleteRangeRequest(key=b"\0", range_end=b"\0")
         for client in clients:
+            client.call(everything, pb.DeleteRangeResponse)
             for key, value in (b"pear", b"4"), (b"apple", b"1"), (b"fig", b"9"), (b"pea", b"2"):
                 client.put(b"/fruit/" + key, value)
             client.put(b"/fruit/apple", b"3")
             client.put(b"/nut", b"hard")
         yield
         for client in clients:
-            client.call(pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"), pb.DeleteRangeResponse)
+            client.call(everything, pb.DeleteRangeResponse)
 
 
 def keys_of(printed: Printed) -> list[str]:
