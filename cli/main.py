@@ -24,6 +24,8 @@ def main() -> None:
     """Run `troupectl` if the first argument names it, and the `trouped` server otherwise."""
     if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit(print(USAGE, end=""))
+    if sys.maxsize < 1 << 32:
+        sys.exit("trouped needs a 64-bit Python: a 32-bit one can read half-written shared memory")
     del sys.argv[0]
     quick_imports.begin()
     if os.path.basename(sys.argv[0]) in ("troupectl", "etcdctl"):

@@ -26,6 +26,7 @@ from trouped.cli.local_member import local_flags, local_member, member_at_endpoi
 from trouped.cli.output import warn
 from trouped.cli.privileges import become_data_owner
 from trouped.faults import injector
+from trouped.faults.options import IGNORED
 from trouped.observe import crash, edges, events, explain, peek, peers, recorder, state, tap, top
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError
 from trouped.observe.tree import ask_supervisor, tree
@@ -285,6 +286,8 @@ def _inject(arguments: Arguments, verb: str, target: str, **more: Any) -> Any:
     options = {renamed.get(name, name): one for name, one in flags.items() if one is not False}
     key = options.pop("fault-key")
     options |= more
+    if options.pop(ignored := IGNORED.get(verb, ""), None) is not None:
+        warn(f"Warning: --{ignored} has no effect on {verb}")
     if client := _remote_client(arguments):
         from trouped.cli.remote_member import FAULT_SECONDS, inject
 

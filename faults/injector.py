@@ -15,7 +15,7 @@ from trouped.faults.audit import Origin
 from trouped.faults.clients import injection, spec
 from trouped.faults.clients.injection import NoAnswerError, checked
 from trouped.faults.listing import active
-from trouped.faults.options import InvalidFaultError, check_name, check_options
+from trouped.faults.options import IGNORED, InvalidFaultError, check_name, check_options
 from trouped.faults.stepping import step
 from trouped.faults.verbs import (
     BREAK_SECONDS,
@@ -63,7 +63,7 @@ def validate(verb: str, target: str, options: Mapping[str, Any]) -> dict[str, An
     try:
         if verb in CLIENTS:
             return {"verb": verb, "target": target, **spec.parse(verb, target, options).options()}
-        shown = _given(options)
+        shown = _given(verb, options)
         check_options(verb, shown | ({"target": target} if target else {}))
         if "prefix" in shown:
             shown["prefix"] = spec.parse_prefix(shown["prefix"]).decode(errors="surrogateescape")
@@ -72,13 +72,15 @@ def validate(verb: str, target: str, options: Mapping[str, Any]) -> dict[str, An
     return {"verb": verb, "target": target, **shown}
 
 
-def _given(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the options that are None, and the texts and switches that are empty."""
+def _given(verb: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the options that are None or ignored, and the texts and switches that are empty."""
     may_be_empty = ("type", "from", "prefix", *LOCAL_OPTIONS)
     return {
         name: value
         for name, value in options.items()
-        if value is not None and not (name in may_be_empty and value in ("", b"", False))
+        if name != IGNORED.get(verb)
+        and value is not None
+        and not (name in may_be_empty and value in ("", b"", False))
     }
 
 
@@ -86,9 +88,7 @@ def remote_options(verb: Any, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options of a fault that has come over the network. Raises InvalidFaultError."""
     for name in options.keys() & LOCAL_OPTIONS:
         raise InvalidFaultError(f"{name} needs a member on this machine")
-    # The status page of earlier releases sends a duration with every button.
-    is_instant = verb in ("kill", "resume", "mend")
-    return {name: value for name, value in options.items() if not (is_instant and name == "for")}
+    return {name: value for name, value in options.items() if name != IGNORED.get(str(verb))}
 
 
 def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[str, Any]:
@@ -104,7 +104,7 @@ def inject_from(
     origin: Origin, view: MemberView, verb: str, target: str, options: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Like `inject`, for a request that has arrived from `origin`."""
-    known = _given(options)
+    known = _given(verb, options)
     fault = validate(verb, target, known)
     if verb not in (*CLIENTS, *REPAIRS, "step"):
         fault["id"] = known["id"] = new_id()

@@ -21,6 +21,11 @@ from trouped.faults.verbs import (
 from trouped.observe.member_view import ObserveError
 
 NAME_CHARACTERS_MAX: Final = 256
+IGNORED: Final = {
+    **dict.fromkeys(("drop", "duplicate", "reorder"), "ms"),
+    **dict.fromkeys(("kill", "resume", "mend"), "for"),
+}
+"""The option that each of these verbs ignores instead of refusing, because 0.5 accepted it."""
 _EXCLUSIVE: Final = (("ms", "p99_ms"), *(("at_start", name) for name in ("type", "from", "prefix")))
 _WHOLE: Final = ("count", "bytes")
 

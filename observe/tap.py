@@ -135,7 +135,9 @@ def line(message: dict[str, Any]) -> str:
     sizes = f"{counted(message['items'], 'item')}, {counted(message['bytes'], 'byte')}"
     if message["direction"] == "in":
         wait = message["wait_ns"]
-        sizes += ", wait unknown" if wait is None else f", waited {duration(wait)}"
+        sizes += (
+            ", wait unknown" if wait is None or "from_" in fields else f", waited {duration(wait)}"
+        )
     if "members" in message or "from_" in fields:  # it is or carries a Raft message
         return f"{head} {message['summary']}  {sizes}"
     return f"{head} {message['type']:<12} #{message['sequence']}  {sizes}  {json.dumps(fields)}"

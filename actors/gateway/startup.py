@@ -7,6 +7,8 @@ to create root (admin/initial_root.py). The gateway then serves the clients that
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from trouped.actors.gateway.admin.cluster_version import ClusterVersion
 from trouped.actors.gateway.admin.defrag_calls import DefragHealth
 from trouped.actors.gateway.admin.initial_root import InitialRoot
@@ -21,13 +23,19 @@ from trouped.environment import env
 class Startup:
     """Runs a gateway's last start-up steps, and reports readiness as its gRPC health status."""
 
-    def __init__(self, resources: Resources, backend: GatewayBackend, passwords: Passwords) -> None:
+    def __init__(
+        self,
+        resources: Resources,
+        backend: GatewayBackend,
+        passwords: Passwords,
+        root_created: Callable[[], None] | None,
+    ) -> None:
         actor, status = resources.actor, resources.status
         config = actor.context.config
         self._resources = resources
         self._backend = backend
         self._root = InitialRoot(
-            config.initial_root_password_file, backend.local, passwords, actor.log
+            config.initial_root_password_file, backend.local, passwords, actor.log, root_created
         )
         self.health = HealthService(self._is_healthy)
         self.defrag_health: DefragHealth | None = None

@@ -110,11 +110,11 @@ def wire(resources: Resources, reader: Reader) -> Components:
     backend = GatewayBackend(resources, local, migration or local)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
     watches = WatchServices(resources, backend)
-    startup = Startup(resources, backend, passwords)
+    audit = _audit(resources, reader, watches)
+    startup = Startup(resources, backend, passwords, audit.root_created if audit else None)
     is_published = startup.publisher.is_known()
     hot = HotSampler(resources.guard, actor.loop)
     faults = _client_faults(resources, backend, watches)
-    audit = _audit(resources, reader, watches)
     services = _services(config, backend, startup.health, passwords, watches)
     router = _router(services, backend, migration, faults, hot, audit)
     counted = {rpc.path: router[rpc.path] for rpc in RPCS.values() if rpc.service in services}

@@ -319,10 +319,8 @@ class PeerConnections:
         if not was_identified and inbound.sender:
             self._identified(inbound.sender)
         if not is_open:
-            if inbound.is_malformed:
-                self._handshakes.refusals.note(
-                    INBOUND_REJECTED, MALFORMED, *remote_of(inbound.socket)
-                )
+            if why := MALFORMED if inbound.is_malformed else inbound.stranger:
+                self._handshakes.refusals.note(INBOUND_REJECTED, why, *remote_of(inbound.socket))
             self._forget(inbound)
         if payloads:
             self._received(inbound.sender, inbound.lane, payloads, size)

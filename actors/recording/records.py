@@ -11,7 +11,7 @@ A recording is replayed by the release that made it, so the format may change in
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +19,9 @@ import msgpack
 import zstandard
 
 ACTORS: Final = ("applier", "lessor", "compactor", "raft-node")
-RECORD_BYTES_MAX: Final = 1 << 30
+RECORD_BYTES_MAX: Final = 256 << 20
+RECORD_ITEMS_MAX: Final = 1 << 21
+_PIECE_BYTES: Final = 1 << 20
 _MAGIC: Final = zstandard.MAGIC_NUMBER.to_bytes(4, "little")
 _TUPLE: Final = 1
 _STATVFS: Final = 2
@@ -76,11 +78,33 @@ def is_recording(path: Path) -> bool:
         return file.read(len(_MAGIC)) == _MAGIC
 
 
+def _bounded_records(read: Callable[[int], bytes], path: Path) -> Iterator[Any]:
+    """Decode records in bounded memory. A few compressed bytes can stand for billions of items."""
+    size = items = 0
+
+    def count(container: Any) -> Any:
+        nonlocal items
+        items += 1 + len(container)
+        if items > RECORD_ITEMS_MAX:
+            raise RecordingError(f"{path} has a record of over {RECORD_ITEMS_MAX} items")
+        return container
+
+    limits = {"max_array_len": RECORD_ITEMS_MAX, "max_buffer_size": RECORD_BYTES_MAX + _PIECE_BYTES}
+    unpacker = msgpack.Unpacker(list_hook=count, object_hook=count, **limits)
+    while piece := read(_PIECE_BYTES):
+        if (size := size + len(piece)) > RECORD_BYTES_MAX:
+            raise RecordingError(f"{path} has a record of over {RECORD_BYTES_MAX >> 20} MiB")
+        unpacker.feed(piece)
+        for record in unpacker:
+            size = items = 0
+            yield record
+
+
 def read_records(path: Path) -> Iterator[list[Any]]:
     """Yield the records before the end record. Raises RecordingError and OSError."""
     try:
         with zstandard.open(path, "rb") as file:
-            for record in msgpack.Unpacker(file, max_buffer_size=RECORD_BYTES_MAX):
+            for record in _bounded_records(file.read, path):
                 if record[0] == "end":
                     file.read(1)  # the end of the frame, where its checksum is verified
                     return

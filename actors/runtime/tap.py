@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from trouped.actors import messages
 from trouped.actors.json_form import SHOWN, replayable, to_json
+from trouped.actors.peering.codec import LANES
 from trouped.actors.runtime.decoding import outline, relayed, type_name
 from trouped.actors.runtime.matching import RAFT_TYPES
 from trouped.base.detail import Detail
@@ -171,12 +172,20 @@ class Tap(Listener):
                     "sequence": sequence,
                     "items": items,
                     "bytes": size,
-                    "wait_ns": wait,
-                    "fields": described(body, values=self._values),
+                    "wait_ns": wait or 0,
+                    "fields": _route(seen) | described(body, values=self._values),
                     **shown,
                 }
             )
         return found
+
+
+def _route(seen: Seen) -> dict[str, Any]:
+    """Return the fields that a Raft message would have if the transport had relayed it."""
+    if type(seen.body) not in LANES:
+        return {}
+    members = {"senders" if seen.direction == "in" else "to": [int(seen.peer, 16)]}
+    return members | {"lanes": [int(LANES[type(seen.body)])], "payloads": [f"<{seen.size} bytes>"]}
 
 
 class Taps:

@@ -21,7 +21,7 @@ from trouped.api.json.codec import MalformedError, to_message, values_in
 from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code
 from trouped.net.backlog import Backlog
 from trouped.net.containment import fail_request
-from trouped.net.grpc.call import TRACE_HEADER, TRACE_ID_BYTES_MAX, Call, Method
+from trouped.net.grpc.call import TRACE_HEADER, TRACE_ID_BYTES_MAX, TRACE_ID_TOO_LONG, Call, Method
 from trouped.net.grpc.connection import Identify, Intercept, unknown_method
 from trouped.net.grpc.frames import parse_timeout
 from trouped.net.grpc.rpcs import RPCS, Rpc
@@ -160,7 +160,10 @@ class JsonGateway:
             for name, value in request.headers.items()
             if name.startswith(_METADATA) or name in ("authorization", TRACE_HEADER.decode())
         }
-        call.trace_id = fields.get(TRACE_HEADER, b"")[:TRACE_ID_BYTES_MAX]
+        if len(trace_id := fields.get(TRACE_HEADER, b"")) > TRACE_ID_BYTES_MAX:
+            call.finish(Code.INVALID_ARGUMENT, TRACE_ID_TOO_LONG)
+            return None
+        call.trace_id = trace_id
         call.identity = self._identify(fields)
         status = self._intercept(call.path, fields)
         if status is not None:

@@ -37,6 +37,7 @@ SETTLE_SECONDS: Final = 0.3
 REACTION_SECONDS: Final = 0.01
 FAILED_EXIT_CODE: Final = 1
 USAGE_EXIT_CODE: Final = 2
+LINE_CHARACTERS_MAX: Final = 32 << 20
 READ_BYTES: Final = 64 << 10
 
 
@@ -88,13 +89,13 @@ def _play(actor: IsolatedActor, flags: dict[str, Any]) -> int:
     try:
         if flags["replay"]:
             with _open(flags["replay"]) as tapped:
-                for text in tapped:
+                for text in _lines(tapped):
                     script.tapped(text)
             script.listen(SETTLE_SECONDS)
             _show({"replayed": script.replayed, "passed_over": script.passed_over})
         if flags["script"]:
             with _open(flags["script"]) as lines:
-                for number, text in enumerate(lines, 1):
+                for number, text in enumerate(_lines(lines), 1):
                     _line(script, text, f"{flags['script']}:{number}")
         if not (flags["script"] or flags["replay"]):
             _prompt(script, actor, deadline, is_virtual=flags["virtual-time"])
@@ -110,6 +111,13 @@ def _play(actor: IsolatedActor, flags: dict[str, Any]) -> int:
     except (ExpectationError, IsolatedActorError, OSError) as error:
         return _fail(str(error), FAILED_EXIT_CODE)
     return 0
+
+
+def _lines(file: IO[str]) -> Iterator[str]:
+    while line := file.readline(LINE_CHARACTERS_MAX):
+        if len(line) == LINE_CHARACTERS_MAX:
+            raise ScriptError(f"{file.name} has a line of over {LINE_CHARACTERS_MAX >> 20} MiB")
+        yield line
 
 
 def _line(script: Script, text: str, location: str) -> None:

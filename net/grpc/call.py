@@ -35,6 +35,7 @@ CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 RESPONSE_HEADERS: Final = ((b":status", b"200"), CONTENT_TYPE)
 TRACE_HEADER: Final = b"trouped-trace"
 TRACE_ID_BYTES_MAX: Final = 64
+TRACE_ID_TOO_LONG: Final = f"trouped-trace: the ID is longer than {TRACE_ID_BYTES_MAX} bytes"
 _NOT_TIMED: Final[deque[tuple[float, float, float]]] = deque(maxlen=0)
 _TRAILERS_OK: Final = ((b"grpc-status", b"0"), (b"grpc-message", b""))
 _STATUSES: Final[dict[tuple[int, str], tuple[Header, ...]]] = {}

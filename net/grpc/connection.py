@@ -26,6 +26,7 @@ from trouped.net.grpc.call import (
     PREFIX,
     TRACE_HEADER,
     TRACE_ID_BYTES_MAX,
+    TRACE_ID_TOO_LONG,
     Call,
     Kind,
     Method,
@@ -242,7 +243,10 @@ class GrpcConnection:
         if b"grpc-encoding" in fields:
             call.encoding = fields[b"grpc-encoding"][:_ENCODING_BYTES_MAX]
         if TRACE_HEADER in fields:
-            call.trace_id = fields[TRACE_HEADER][:TRACE_ID_BYTES_MAX]
+            if len(fields[TRACE_HEADER]) > TRACE_ID_BYTES_MAX:
+                call.finish(Code.INVALID_ARGUMENT, TRACE_ID_TOO_LONG)
+                return
+            call.trace_id = fields[TRACE_HEADER]
             call.reader = FrameReader(self.limits.message_bytes_max)  # avoids the fast path
         if self.certificate_name:
             call.is_proxied = b"grpcgateway-accept" in fields

@@ -6,6 +6,7 @@ until its own database shows the result.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.gateway.admin.passwords import Passwords
@@ -27,8 +28,14 @@ class InitialRoot:
     """Creates root, if `path` names a password file and the cluster has never had users."""
 
     def __init__(
-        self, path: str, local: LocalDispatcher, passwords: Passwords, log: Logger
+        self,
+        path: str,
+        local: LocalDispatcher,
+        passwords: Passwords,
+        log: Logger,
+        on_created: Callable[[], None] | None,
     ) -> None:
+        self._on_created = on_created
         self._path = path
         self._local = local
         self._passwords = passwords
@@ -77,3 +84,5 @@ class InitialRoot:
 
     def _finished(self, error: Status | None) -> None:
         self._in_flight, self.error = False, error.text if error else ""
+        if error is None and self._on_created is not None:
+            self._on_created()

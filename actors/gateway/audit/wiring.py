@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from trouped.actors.gateway.audit.grpc_calls import CallAudit
 from trouped.actors.gateway.audit.http_requests import RequestAudit
-from trouped.actors.gateway.audit.lines import PrefixFilter
+from trouped.actors.gateway.audit.lines import Entry, PrefixFilter, Result
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.membership import MembershipAudit
 from trouped.actors.gateway.audit.sender import Sender
@@ -27,6 +27,7 @@ class Audit:
         config, path = actor.context.config, actor.context.run_dir / AUDIT_SOCKET
         sender = Sender(path, actor.shm, actor.name, actor.log, actor.loop.call_later)
         log = AuditLog(PrefixFilter(config.audit_log_prefix), sender.send, actor.loop.call_soon)
+        self._log = log
         self._requests = RequestAudit(log, guard)
         self.calls = CallAudit(log, guard, by_certificate=config.client_cert_auth)
         watch.on_denied = self.calls.watch_denied
@@ -37,6 +38,10 @@ class Audit:
 
         if resources.slot == 0:
             MembershipAudit(log, members, actor.loop.call_later)
+
+    def root_created(self) -> None:
+        """Record what --initial-root-password-file has done, for which no client has asked."""
+        self._log.record(Entry("", "", "raft", "InitialRootCreated", Result.OK))
 
     def observe_http(self, endpoints: MemberEndpoints) -> None:
         """Record HTTP requests too. Call this once all other routes are in place."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from base64 import b64encode
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -103,11 +104,13 @@ def test_traces_are_bounded_and_show_keys_only_where_keys_are_served(tmp_path, t
     with Member(tmp_path, flags=flags) as member:
         began = time.monotonic()
         for number in range(3 * BURST):
-            assert post(member, "put", f"{number}\x7e" * 100, b"private") == number + 2
+            assert post(member, "put", f"{number:064}", b"private") == number + 2
             eventually(lambda: not traced(member.view, Detail.NONE)["pending"], "it is done")
         traces = get(member, "traced.json")["traces"]
         assert 0 < len(traces) <= BURST + (time.monotonic() - began) / REFILL_SECONDS
         assert {(one["key"], len(one["id"])) for one in traces} == {("private", 64)}
+        with pytest.raises(HTTPError, match="400"):
+            post(member, "put", "x" * 65, b"private")
 
         member.faults.crash("applier", prefix="private")
         post(member, "put", "", b"private")

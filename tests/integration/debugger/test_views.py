@@ -98,6 +98,15 @@ def test_explain_shows_the_time_that_a_call_spends_in_its_gateway(three, leader)
     eventually(lambda: "in gateway-0, waiting for its turn" in verdicts(), "the delay is shown")
 
 
+def test_a_tap_shows_raft_messages_with_the_fields_of_relayed_ones(leader):
+    seen = []
+    with TapReader(leader.view, "raft-node", types=["MsgHeartbeatResp"]) as tap:
+        eventually(lambda: seen.extend(tap.read()[0]) or bool(seen), "a follower answers")
+
+    assert seen[0]["fields"].keys() >= {"senders", "lanes", "payloads"}
+    assert seen[0]["wait_ns"] >= 0
+
+
 def test_a_tap_shows_the_slots_that_its_actor_reads(leader):
     seen = []
     with TapReader(leader.view, "lessor", slots=True, peers=["applier"]) as tap, writing(leader):

@@ -116,6 +116,13 @@ def rewritten(source, target, change):
     return target
 
 
+def test_a_record_that_would_fill_the_memory_is_refused(tmp_path):
+    (path := tmp_path / "bomb").write_bytes(zstandard.compress(msgpack.packb([[0] * 4000] * 4000)))
+
+    with pytest.raises(RecordingError, match="has a record of over"):
+        list(read_records(path))
+
+
 @pytest.mark.parametrize("actor", ACTORS)
 def test_a_replay_gives_the_recorded_outputs(recordings, actor):
     steps = [record for record in read_records(recordings / actor) if record[0] == "step"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.faults.injector import remote_options, validate
-from trouped.faults.options import InvalidFaultError
+from trouped.faults.options import IGNORED, InvalidFaultError
 from trouped.faults.verbs import LOCAL_OPTIONS, OPTIONS, VERBS
 
 EXAMPLES = {
@@ -36,6 +36,8 @@ def test_an_option_is_kept_or_refused(verb):
     for name, value in EXAMPLES.items():
         if name in OPTIONS[verb]:
             assert validate(verb, "", {name: value})[name] == value
+        elif name == IGNORED.get(verb):
+            assert name not in validate(verb, "", {name: value})
         else:
             with pytest.raises(InvalidFaultError, match=f"{verb} does not take {name}"):
                 validate(verb, "", {name: value})

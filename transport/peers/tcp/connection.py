@@ -256,7 +256,7 @@ class Inbound:
 
     __slots__ = (
         *("_buffer", "_counter", "_fixed", "_route", "_traffic", "_would_block"),
-        *("is_malformed", "lane", "sender", "socket"),
+        *("is_malformed", "lane", "sender", "socket", "stranger"),
     )
 
     def __init__(self, connection: socket.socket) -> None:
@@ -267,6 +267,8 @@ class Inbound:
         self.lane = 0
         self.is_malformed = False
         """Whether the sender has violated the wire protocol. Being unknown is no violation."""
+        self.stranger = ""
+        """What the first frame said, if it was not admitted."""
         self._route: tuple[int, int, int, int] | None = None
         self._fixed: bytes | None = None
         self._counter = 1  # of the next frame
@@ -333,6 +335,7 @@ class Inbound:
         route = (cluster, sender, receiver, session)
         if self._route is None and lane in (Lane.CONTROL, Lane.APPEND):
             if not admits(cluster, sender, receiver):
+                self.stranger = f"member {sender:x} of cluster {cluster:x} asks for {receiver:x}"
                 return False
             self._route, self._fixed = route, _fixed_header(lane, route)
             self.lane, self.sender = lane, sender
