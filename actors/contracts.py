@@ -148,7 +148,7 @@ _DECLARED: Final = {
     ),
     "archiver": Contract(
         reads_slots={
-            "raft-node": "member_id cluster_id term leader is_leader early_index",
+            "raft-node": "member_id cluster_id term leader led_term committed_index early_index",
             "applier": "applied_index revision",
             "gateway": "ready",
             "transport": "trust archivable_index confirmed_index peer_outvoted_index",
@@ -159,7 +159,7 @@ _DECLARED: Final = {
     "mirror": Contract(
         sends={"raft-node": (m.Propose,)},
         reads_slots={
-            "raft-node": "term leader is_leader",
+            "raft-node": "term leader led_term",
             "applier": "generation",
             "transport": "lowest_release",
         },

@@ -6,8 +6,11 @@ and snapshots are sent within a *window*, which fills the link but keeps its que
 heartbeats, reads and keep-alives do not wait behind them in a router.
 
 The throughput is the highest recent delivery rate, as in TCP BBR. A window is more than twice what
-that rate needs, so it grows with each ping until the link is full. If a route gets
-longer under load, that looks like a queue, and the window may stay too small until the load pauses.
+that rate needs, so it grows with each ping until the link is full.
+
+Under load, a longer route looks like a queue: either way the round trip is long, and the window
+stops growing. A *trial* tells them apart by doubling the window for a moment. A full link then
+carries no more than before, and its round trip doubles.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 PATIENCE_ROUND_TRIPS: Final = 4
 ROUND_TRIP_SECONDS_MAX: Final = 2.0
@@ -33,6 +36,12 @@ QUEUE_SECONDS: Final = 0.2
 """How long data may queue on a full link. It also covers the time that the peer's actors need."""
 UNLOADED_BYTES: Final = 16 << 10
 """With less than this in flight, a long round trip is not this member's own doing."""
+TRIAL_SAMPLES: Final = 4
+"""A larger window takes a ping to reach the sender, and a few round trips to show in the rate."""
+TRIAL_PAUSE_SECONDS: Final = 20.0
+"""After a trial has found the link full, the next waits this long, or for another round trip."""
+CHANGE_FACTOR: Final = 1.3
+"""A smaller change of a rate or a round trip may be noise."""
 WINDOW_BYTES_MIN: Final = 128 << 10
 WINDOW_BYTES_MAX: Final = 8 << 20
 
@@ -51,6 +60,15 @@ def network_seconds(round_trips: Mapping[int, float], leader: int) -> float:
     return round_trips.get(leader, 0.0) + nearest[len(nearest) // 2]
 
 
+class _Trial(NamedTuple):
+    """The state of a link just before its window was doubled."""
+
+    began_at: float
+    round_trip_seconds: float
+    bytes_per_second: float
+    window_bytes: float
+
+
 class LinkEstimate:
     """Turns the measurements of one link into an estimate. The caller supplies the time."""
 
@@ -64,6 +82,8 @@ class LinkEstimate:
         self._rates: deque[float] = deque(maxlen=RECENT_RATES)
         self._delivered_bytes = 0
         self._delivered_at = -inf
+        self._trial = _Trial(-inf, 0.0, 0.0, 0.0)
+        self._trial_samples_left = 0
 
     def connected(self, round_trip_seconds: float) -> None:
         """Record the round trip of a TCP handshake, while no ping gets through."""
@@ -87,6 +107,35 @@ class LinkEstimate:
         if (passed := now - self._delivered_at) >= RATE_SECONDS_MIN:
             self._rates.append(max(0, total_bytes - self._delivered_bytes) / passed)
             self._delivered_bytes, self._delivered_at = total_bytes, now
+            if self._trial_samples_left:
+                self._judge_trial()
+            else:
+                self._consider_trial(now)
+
+    def _consider_trial(self, now: float) -> None:
+        last, rate = self._trial, self._rates[-1]
+        least = min(list(self._round_trips)[-2:], default=0.0)  # older ones may predate the change
+        window, in_flight = self.window_bytes, least * rate
+        is_pinned = CHANGE_FACTOR * least > self._window_seconds and 2 * in_flight > window > 0
+        is_news = least > CHANGE_FACTOR * last.round_trip_seconds
+        is_due = is_news or now > last.began_at + TRIAL_PAUSE_SECONDS
+        if is_pinned and is_due and least < ROUND_TRIP_SECONDS_MAX:
+            self._trial = _Trial(now, least, max(rate, window / least), max(window, in_flight))
+            self._trial_samples_left = TRIAL_SAMPLES
+
+    def _judge_trial(self) -> None:
+        trial = self._trial
+        self._trial_samples_left -= 1
+        if self._round_trips[-1] > CHANGE_FACTOR**2 * trial.round_trip_seconds:
+            self._trial_samples_left = 0
+        elif self._rates[-1] > CHANGE_FACTOR * trial.bytes_per_second:
+            self._trial_samples_left = 0
+            self._unloaded_seconds = trial.round_trip_seconds
+            self._round_trips = deque([self._round_trips[-1]], RECENT_ROUND_TRIPS)
+
+    @property
+    def _window_seconds(self) -> float:
+        return 2 * (self._unloaded_seconds + self._sync_seconds) + QUEUE_SECONDS
 
     @property
     def least_round_trip_seconds(self) -> float:
@@ -103,5 +152,7 @@ class LinkEstimate:
         """How much may be unacknowledged; 0 if the peer's release does not count its bytes."""
         if self._rates and not self._delivered_bytes:
             return 0
-        seconds = 2 * (self._unloaded_seconds + self._sync_seconds) + QUEUE_SECONDS
-        return min(max(WINDOW_BYTES_MIN, int(self.bytes_per_second * seconds)), WINDOW_BYTES_MAX)
+        wanted = self.bytes_per_second * self._window_seconds
+        if self._trial_samples_left:
+            wanted = 2 * self._trial.window_bytes
+        return min(max(WINDOW_BYTES_MIN, int(wanted)), WINDOW_BYTES_MAX)

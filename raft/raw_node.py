@@ -38,6 +38,7 @@ from trouped.raft.replication import (
     send_backlog,
     send_catch_up,
     send_heartbeat,
+    send_timeout_now,
 )
 from trouped.raft.roles import LEADER, CampaignType
 from trouped.raft.state import ConfState, Entry, HardState
@@ -155,6 +156,14 @@ class RawNode:
     def transfer_leader(self, to: int) -> None:
         """Request a leadership transfer to the member `to`."""
         step(self.raft, MsgTransferLeader(NONE, to, 0))
+
+    def force_transfer(self) -> None:
+        """Have the target of a transfer campaign at once, although it lacks entries.
+
+        This is safe, because it wins only if it has all that are committed.
+        """
+        if self.raft.lead_transferee:
+            send_timeout_now(self.raft, self.raft.lead_transferee)
 
     def report_unreachable(self, id_: int) -> None:
         """Report that the last message to `id_` was not delivered."""

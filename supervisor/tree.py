@@ -4,8 +4,8 @@ Children start in list order, without waiting for each other. An actor that is u
 repeats its handshake message (Hello) until they answer.
 
 Children stop in reverse order, in three phases. First the gateways drain their clients. Then all
-other actors except the transport stop, and the raft node transfers leadership. The transport stops
-last, because the leadership transfer needs it.
+other actors except two stop, and the raft node transfers leadership. The transport stops last,
+because that transfer needs it. So does the applier, because the backup needs the last commits.
 
 The supervisor kills an actor as stuck if handling one message takes longer than the child's
 `stuck_after`. The `*_ALLOWANCES` tables list the message types that may take longer: they map a
@@ -69,6 +69,7 @@ CORE_ACTORS: Final = (
         final_exit_codes=STORAGE_FAILED,
         reason="the only writer of the database; one transaction may be long",
         allowances=APPLIER_ALLOWANCES,
+        stops_last=True,
         keeps_lock=True,
     ),
     ChildSpec(

@@ -78,6 +78,8 @@ class Archiver(Actor):
         self._save_failures = Failures(self, self._clock)
         self._saved: tuple[object, ...] = ()
         self._saved_ms = 0
+        self._awaited_index = 0
+        self._awaited_ms = self._applied_all_ms = self._clock.steady_ms()
         self._failure: BaseException | None = None
         self._stopping = env.event()
 
@@ -97,12 +99,20 @@ class Archiver(Actor):
         position = Position(self._applier.revision, self._applier.applied_index)
         now_ms = self._clock.steady_ms()
         memory.marks.add(Mark(position, now_ms))
+        self._follow_commits(position.raft_index, now_ms)
         self._publish()
         state = position, memory.sequence, memory.first_session
         pause_ms = IDLE_SAVE_MS if state == self._saved else SAVE_MS
         if memory.first_session and now_ms >= self._saved_ms + pause_ms:
             self._saved, self._saved_ms = state, now_ms
             self._save()
+
+    def _follow_commits(self, applied_index: int, now_ms: int) -> None:
+        """Note up to which time the database has all writes that any member has acknowledged."""
+        newest = max(self._raft.committed_index, self._raft.early_index)
+        if applied_index >= min(self._awaited_index, newest):
+            self._applied_all_ms = now_ms if applied_index >= newest else self._awaited_ms
+            self._awaited_index, self._awaited_ms = newest, now_ms
 
     def on_stop(self) -> None:
         """Wait for the upload of the last changes, and warn if it does not succeed in time."""
@@ -130,13 +140,14 @@ class Archiver(Actor):
 
     def stats(self) -> dict[str, Any]:
         """Return the state of the uploads."""
-        return {"leader": bool(self._raft.is_leader), **self._uploader.stats()}
+        return {"leader": bool(self._raft.led_term), **self._uploader.stats()}
 
     def _standing(self) -> Standing:
         raft, applier = self._raft, self._applier
         revision = applier.revision if applier.applied_index else 0
+        led_term = raft.led_term
         return Standing(
-            *(raft.cluster_id, raft.member_id, raft.term, raft.leader, bool(raft.is_leader)),
+            *(raft.cluster_id, raft.member_id, led_term or raft.term, raft.leader, bool(led_term)),
             *(revision, bool(self._gateway.ready)),
             archivable_index=self._egress.archivable_index,
             lacks_early_commits=raft.early_index > applier.applied_index,
@@ -160,7 +171,8 @@ class Archiver(Actor):
     def _publish(self) -> None:
         """Convert steady times by the present clock, so that a step changes no age."""
         offset_ms, taken_ms = self._clock.offset_ms(), self._snapshots.taken_ms
-        self.metric(ArchiverMetric.COMPLETE_MS, max(1, self._memory.complete_ms + offset_ms))
+        complete_ms = min(self._memory.complete_ms, self._applied_all_ms)
+        self.metric(ArchiverMetric.COMPLETE_MS, max(1, complete_ms + offset_ms))
         snapshot_ms = 0 if taken_ms is None else max(1, taken_ms + offset_ms)
         self.metric(ArchiverMetric.SNAPSHOT_MS, snapshot_ms)
         self._shared.archived_revision = self._uploader.archived_revision

@@ -1,7 +1,7 @@
 """A follower's checks of the destination.
 
 They show a destination that this member cannot read, or that is not the leader's, before a failover
-makes the member depend on it. They also let it report the true lag once it leads.
+makes the member depend on it. They also let it report the true lag once it leads, or has no leader.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.archiver.memory import Memory
+from trouped.actors.archiver.standing import Standing
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import Mark, view_of
 from trouped.storage.archive.clock import Clock
@@ -35,18 +36,18 @@ class Observer:
         """Forget the earlier checks."""
         self._previous = self._doubted_ms = None
 
-    def check(self, bucket: Bucket, cluster_id: int) -> None:
+    def check(self, bucket: Bucket, standing: Standing) -> None:
         """Raise ArchiveError if the destination fails, or has stalled since an earlier check."""
         now_ms = self._clock.steady_ms()
-        doubt = self._compare(bucket, cluster_id, now_ms)
-        if not doubt:
+        doubt = self._compare(bucket, standing, now_ms)
+        if not (doubt and standing.leader):
             self._doubted_ms = None
         elif self._doubted_ms is None:
             self._doubted_ms = now_ms
         elif now_ms - self._doubted_ms >= self._grace_ms:
             raise ArchiveError(doubt)
 
-    def _compare(self, bucket: Bucket, cluster_id: int, now_ms: int) -> str:
+    def _compare(self, bucket: Bucket, standing: Standing, now_ms: int) -> str:
         """Return what is wrong with the archive, if it stays as it is."""
         memory = self._memory
         segment = (end := find_end(bucket, memory.sequence)).segment
@@ -55,9 +56,11 @@ class Observer:
         head, has_advanced = segment.header, end.sequence > memory.sequence
         with view_of(self._directory) as view:
             if head.end > view.position and has_advanced and view.has_session(head.session):
+                if not standing.leader:  # it is cut off, and another member writes the backup
+                    memory.complete_ms = now_ms
                 return ""  # this member is behind the leader
             try:
-                check_history(view, cluster_id, segment)
+                check_history(view, standing.cluster_id, segment)
             except ArchiveError as error:
                 return str(error)
             memory.saw(view, head)

@@ -138,6 +138,8 @@ class Uploader:
         self._owes_upload = self._owes_upload or standing.is_leader
         if self._owes_upload:
             self._try(lambda: self._upload_rest(standing))
+        if standing.lacks_early_commits and self._writer is not None:
+            self._owes_upload = True
         return not self._owes_upload or self._writer is None or standing.is_doubted
 
     def _upload_rest(self, standing: Standing) -> None:
@@ -181,13 +183,15 @@ class Uploader:
 
     def _stand_by(self, standing: Standing) -> None:
         now_ms = self._clock.steady_ms()
-        if now_ms < self._due_ms or not (standing.leader and self._is_ready(standing)):
+        sooner_ms = 0 if standing.leader else CHECK_MS - RETRY_MS  # its own lag is now reported
+        if now_ms < self._due_ms - sooner_ms or not self._is_ready(standing):
             return
-        self._was_follower = self._was_follower or standing.leader != standing.member_id
-        self._due_ms = now_ms + CHECK_MS
+        self._due_ms, self._waiting = now_ms + CHECK_MS, "" if standing.leader else "a leader"
         try:
-            self._correction.answer(self._opened(), standing)
-            self._observer.check(self._opened(), standing.cluster_id)
+            if standing.leader:
+                self._was_follower = self._was_follower or standing.leader != standing.member_id
+                self._correction.answer(self._opened(), standing)
+            self._observer.check(self._opened(), standing)
         except ArchiveError as error:
             self._failures.add("this member could not continue the backup", str(error))
         else:

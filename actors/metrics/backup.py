@@ -12,19 +12,37 @@ from trouped.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
 
 
+def lag_seconds(shm: SharedTable) -> float | None:
+    """Return the time since the backup was last up to date, or None while another member leads.
+
+    Without a leader, any member may have the only copy of a write. The lag is computed by its
+    reader, so that it grows if the archiver hangs.
+    """
+    raft, complete_ms = (
+        RaftState(shm),
+        shm.get("archiver", Cell.METRICS + ArchiverMetric.COMPLETE_MS),
+    )
+    if not complete_ms or raft.leader not in (0, raft.member_id):
+        return None
+    return max(0.0, env.time() - complete_ms / 1000)
+
+
 def backup_families(shm: SharedTable) -> Iterator[Metric]:
-    """Yield the archiver's metrics. The lag is computed here, so it grows if the archiver hangs."""
+    """Yield the archiver's metrics."""
     if "archiver" not in shm.names:
         return
 
     def read(slot: int) -> int:
         return shm.get("archiver", Cell.METRICS + slot)
 
-    is_leader, complete_ms = RaftState(shm).is_leader, read(ArchiverMetric.COMPLETE_MS)
-    lag = max(0.0, env.time() - complete_ms / 1000) if is_leader and complete_ms else 0.0
+    is_leader, lag = RaftState(shm).is_leader, lag_seconds(shm) or 0.0
     for name, text, value in (
         ("archiving", "1 if this member is the one that writes the backup.", is_leader),
-        ("lag_seconds", "Time since the backup was last up to date; 0 on followers.", lag),
+        (
+            "lag_seconds",
+            "Time since the backup was last up to date; 0 while another member leads.",
+            lag,
+        ),
         (
             "revision",
             "Last restorable revision that this member archived.",

@@ -93,14 +93,14 @@ class Mirror(LoopActor):
             ):
                 self.log.warning("this member cannot reach the source", error=problem)
         raft = self._raft
-        if raft.leader and not raft.is_leader and state.owner_term >= raft.term:  # another copies
+        term = raft.led_term
+        if raft.leader and not term and state.owner_term >= raft.term:  # another copies
             self._note_complete()
         if self._task is not None and self._task.done():
             task, self._task = self._task, None
             if not task.cancelled():
                 task.result()  # an unexpected error crashes the actor
-        term = raft.term  # before the role, which a deposed leader clears first
-        may_run = raft.is_leader and not replica.is_promoted and self._may_copy(replica)
+        may_run = term and not replica.is_promoted and self._may_copy(replica)
         if self._task is None:
             if may_run:
                 self._term = term

@@ -131,6 +131,7 @@ class RaftNode(Actor):
             pre_vote=config.pre_vote,
             rng=self._random.randrange,
             reads_back=retention.is_enabled(config),
+            log=self.log,
         )
         self._raft = self._node.raft
         # A new Raft log has one entry per initial member, and none if the member is joining. With
@@ -166,7 +167,14 @@ class RaftNode(Actor):
             self._election_timeout,
         )
         self._condition = Condition(self, self._raft, self._tick_length)
-        self._mover = Mover(self, self._node, self._condition, exchange, self._moves.append)
+        self._mover = Mover(
+            self,
+            self._node,
+            self._condition,
+            exchange,
+            self._replicator.take_sample,
+            self._moves.append,
+        )
         self._elections.alone(recovered.stored.conf_state.voters)
         while self._ready.process(env.monotonic()):
             pass
@@ -422,7 +430,8 @@ class RaftNode(Actor):
 
     @handles(Leave)
     def leave(self, _: Leave) -> None:
-        """Transfer leadership to the longest-connected voter, as etcd does, and then stop."""
+        """Transfer leadership, and then stop. The archiver needs what commits meanwhile."""
+        self._apply_queue.awaited(self._raft.log.last_index)
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})

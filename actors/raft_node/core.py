@@ -1,16 +1,23 @@
-"""Configures the Raft core: lazy replication, CheckQuorum and flow-control limits."""
+"""Configures the Raft core: lazy replication, CheckQuorum, flow control and logging."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from trouped.base.log_limit import LogLimit
+from trouped.environment import env
 from trouped.policy.link_estimate import WINDOW_BYTES_MAX
-from trouped.raft.config import Config, StoredState
+from trouped.raft.config import DEBUG, ERROR, INFO, WARN, Config, StoredState
 from trouped.raft.raw_node import RawNode
+from trouped.transport.local.log import Logger
 
 MSG_BYTES_MAX: Final = 512 << 10
 INFLIGHT_MAX: Final = 512
+LOG_LEVELS: Final = {DEBUG: "debug", INFO: "info", WARN: "warn", ERROR: "error"}
+REPEAT_SECONDS: Final = 1.0
+"""The same line is logged at most this often, because each dropped request causes one."""
 
 
 def make_core(
@@ -20,7 +27,8 @@ def make_core(
     election_ticks: int,
     pre_vote: bool,
     rng: Callable[[int], int],
-    reads_back: bool = False,
+    reads_back: bool,
+    log: Logger,
 ) -> RawNode:
     """Return a Raft core that starts from the `stored` state.
 
@@ -41,9 +49,15 @@ def make_core(
             pre_vote=pre_vote,
             step_down_on_removal=True,
             rng=rng,
+            trace=partial(_trace, log, LogLimit(REPEAT_SECONDS)),
         ),
         stored,
     )
+
+
+def _trace(log: Logger, limit: LogLimit, level: int, text: str) -> None:
+    if limit.allows(env.monotonic(), text):
+        log.write(LOG_LEVELS[level], text, logger="raft")
 
 
 def fit_windows(node: RawNode, window_bytes: Callable[[int], int]) -> None:

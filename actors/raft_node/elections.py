@@ -6,7 +6,7 @@
    election. It need not wait for a leader that died long ago (etcd's adjustTicks).
 4. When the leader's process dies, each follower forgets the leader and requests pre-votes after a
    short random pause.
-5. A leader that is being stopped transfers leadership to the longest-connected voter.
+5. A leader that is being stopped transfers leadership to the voter that is most up to date.
 
 Under rule 4, the follower repeats its request about once per heartbeat for one election timeout,
 because peers may notice the death later or campaign at the same moment. A peer that still hears
@@ -176,12 +176,17 @@ class Elections:
 
 
 def hand_over(node: RawNode, peers: PeerStatus) -> int:
-    """Transfer leadership to the longest-connected voter. Return its id, or 0 if there is none."""
-    raft = node.raft
-    voters = raft.tracker.config.voters - {raft.id}
-    # Prefer a voter that needs no snapshot: that takes long, and a disputed leader sends none.
-    near = [one for one in voters if raft.tracker.progress[one].match >= raft.log.compacted_index]
-    to = peers.longest_active(near) or peers.longest_active(voters)
+    """Transfer leadership to the most current voter. Return its id, or 0 if none responds.
+
+    Among equals it is the longest-connected one, which etcd chooses even if it lags.
+    """
+    raft, since = node.raft, peers.active_since()
+
+    def rank(voter: int) -> tuple[int, ...]:
+        match = min(raft.tracker.progress[voter].match, raft.log.committed)
+        return match, peers.index_of(voter), -since[voter]
+
+    to = max(filter(since.get, raft.tracker.config.voters - {raft.id}), key=rank, default=0)
     if to:
         node.transfer_leader(to)
     return to

@@ -34,8 +34,6 @@ class Leadership:
 
     def publish_term(self) -> None:
         """Write a new term to shared memory."""
-        if not self._node.is_leader:
-            self._shared.is_leader = 0  # or else a deposed leader would seem to lead the new term
         self.term = self._shared.term = self._node.raft.term
 
     def publish_role(self, entries: Sequence[Entry]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from trouped.actors.metrics.layout import (
@@ -26,11 +26,6 @@ class PeerStatus:
     def active_since(self) -> dict[int, int]:
         """Return since when (CLOCK_MONOTONIC, ns) each peer has been responding; 0 if it is not."""
         return {peer.id: peer.active_since_ns for peer in self._transport.peers()}
-
-    def longest_active(self, members: Collection[int]) -> int:
-        """Return the one of these members that has been responding longest; 0 if none is."""
-        since = self.active_since()
-        return min(filter(since.get, members), key=lambda member: since[member], default=0)
 
     def answered_after(self, seconds: float) -> list[int]:
         """Return the peers that have answered a ping after this time (CLOCK_MONOTONIC)."""

@@ -149,8 +149,11 @@ class RaftState(SharedState):
 
     led_term = Slot(
         Cell.SHARED + 10,
-        ordering=Ordering.RESTART,
-        if_stale="It is compared with the term in the Raft log, and only speeds up an election.",
+        ordering=Ordering.NONE,
+        if_stale=(
+            "An election is not sped up, or the archiver or the mirror tries a step of a former "
+            "leader, which is refused."
+        ),
         why_shared="Must outlive the process that wrote it.",
     )
     """The term in which this member is the leader, or 0."""

@@ -25,6 +25,8 @@ class Link:
     delay_seconds: float = 0.0002
     bytes_per_second: float = inf
     is_cut: bool = False
+    packet_bytes_max: float = inf
+    """Larger sends never arrive, as on a path whose MTU is too small."""
     busy_until: float = 0.0
 
 
@@ -84,7 +86,7 @@ class Stream:
 
     def _arrive(self) -> None:
         due, data = self.in_flight[0]
-        if not self._link.is_cut:
+        if not self._link.is_cut and len(data) <= self._link.packet_bytes_max:
             self.in_flight.popleft()
             if self.in_flight:
                 self._schedule()

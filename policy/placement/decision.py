@@ -6,7 +6,8 @@
    member that the candidate reaches. A stalled leader serves no client, and needs no evidence.
 3. A leader's links look worse because they carry the entries. So from a third of the evidence on,
    the candidate *rehearses*: it pads its reports to twice the size of the new entries. For the same
-   reason, a member that is catching up is left out of the comparison.
+   reason, a member that is catching up is left out of the comparison. One that falls ever further
+   behind is not.
 4. Some write times are *accepted*, and the leader stays unless they become clearly worse. That
    holds for the whole term after an operator's move. It holds for a growing time after a move, a
    rehearsal or a transfer that has not helped.
@@ -44,7 +45,7 @@ BASELINE_ELECTION_TIMEOUTS: Final = 1.2
 """For how long a leader that an operator has chosen measures what to accept."""
 LAG_ELECTION_TIMEOUTS: Final = 2
 CATCH_UP_SECONDS: Final = 12.0
-"""A lagging member that has made no progress for this long is not catching up."""
+"""A lagging member that has come no closer for this long is not catching up."""
 
 
 class Follower(NamedTuple):
@@ -78,16 +79,20 @@ class Move(NamedTuple):
     reason: str
     before: Seconds
     after: Seconds
+    skips_entries: bool = False
+    """Whether the successor is to campaign without the uncommitted entries, which do not arrive."""
 
 
 @slotted
 class _Replication:
-    """When a follower last made progress, and last had what was committed shortly before."""
+    """When a follower last made progress, came closer, and had what was committed just before."""
 
-    match: int
-    awaited: int
     advanced_at: float
+    gained_at: float
     caught_up_at: float
+    match: int = 0
+    least_gap: float = inf
+    awaited: int = 0
 
 
 class Placement:
@@ -145,19 +150,18 @@ class Placement:
         return move
 
     def _escape(self, situation: Situation, stall: Stall, candidates: list[int]) -> Move | None:
-        """Choose the untried candidate that has applied the most."""
-        followers = situation.followers
+        """Choose among the candidates that are current: an untried one, which has applied most."""
         ranked = [
-            (one not in self._tried, followers[one].applied_index, one)
-            for one in candidates
-            if followers[one].match >= stall.needed_index
+            (known.match >= situation.committed, one not in self._tried, known.applied_index, one)
+            for one, known in situation.followers.items()
+            if one in candidates and known.match >= stall.needed_index
         ]
         return Move(max(ranked)[-1], stall.reason, {}, {}) if ranked else None
 
     def _improve(self, situation: Situation, candidates: list[int]) -> Move | None:
         now = situation.now
         if self._move is not None:
-            return self._persist(self._move, candidates, now)
+            return self._persist(self._move, candidates, situation)
         current = self._write_times(self._own_id, situation)
         self._review(current, now)
         up_to_date = [one for one in candidates if not self._lags(one, now)]
@@ -217,13 +221,16 @@ class Placement:
             reason = f"a typical write takes {old}, and would take {new}"
         return Move(to, reason, before, after)
 
-    def _persist(self, move: Move, candidates: list[int], now: float) -> Move | None:
+    def _persist(self, move: Move, candidates: list[int], situation: Situation) -> Move | None:
         """Repeat a transfer while it makes progress. On a slow link, it outlasts Raft's timeout."""
+        now = situation.now
         if move.to in candidates:
             advanced_at = max(self._moved_at, self._replication[move.to].advanced_at)
             deadline = advanced_at + self._forecast.seconds_max
             if now < min(deadline, self._moved_at + self._forecast.seconds_max + TRIAL_SECONDS):
-                return move
+                is_current = situation.followers[move.to].match >= situation.committed
+                is_stuck = now >= advanced_at + self._election_seconds
+                return move._replace(skips_entries=is_current and is_stuck)
         self._back_off(move.before, now)
         return None
 
@@ -232,9 +239,13 @@ class Placement:
     def _follow(self, situation: Situation) -> None:
         now = situation.now
         for member, follower in situation.followers.items():
-            known = self._replication.setdefault(member, _Replication(0, 0, now, now))
-            if follower.match > known.match or follower.gets_snapshot or not follower.answers_pings:
+            known = self._replication.setdefault(member, _Replication(now, now, now))
+            is_away = follower.gets_snapshot or not follower.answers_pings
+            if follower.match > known.match or is_away:
                 known.match, known.advanced_at = follower.match, now
+            gap = situation.committed - follower.match
+            if gap < known.least_gap or is_away or not self._lags(member, now):
+                known.least_gap, known.gained_at = gap, now
             if follower.match >= known.awaited:
                 known.awaited, known.caught_up_at = situation.committed, now
 
@@ -246,8 +257,8 @@ class Placement:
         now, voters = situation.now, [self._own_id, *situation.followers]
         times = self._forecast.write_times(leader, voters, situation.reports)
         for member, follower in situation.followers.items():
-            advances = now < self._replication[member].advanced_at + CATCH_UP_SECONDS
-            if follower.answers_pings and advances and self._lags(member, now):
+            gains = now < self._replication[member].gained_at + CATCH_UP_SECONDS
+            if follower.answers_pings and gains and self._lags(member, now):
                 del times[member]
         return times
 

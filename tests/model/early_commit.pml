@@ -1,7 +1,8 @@
 /* Raft with three voters and early commits (raft/early_commit.py), for the model checker Spin.
  *
  * The model asserts that an applied entry is never replaced, and that a read index covers every
- * entry that any node had applied when the read began. It has no clock.
+ * entry that any node had applied when the read began. A read also waits for at most WINDOW entries
+ * to reach the follower that has confirmed it. The model has no clock.
  *
  * Abstractions:
  * - An entry is its term, and a log is a number with three bits per entry.
@@ -55,6 +56,18 @@ short applied;         /* the longest log that any node has applied, and so show
 #define MAY_COMMIT_EARLY true
 #else
 #define MAY_COMMIT_EARLY HAS_COMMITTED_IN_TERM
+#endif
+
+#ifndef WINDOW
+#define WINDOW ENTRIES
+#endif
+#define IS_NEAR(n, index) ((index) <= WINDOW || \
+    PREFIX(node[n].synced_log, (index) - WINDOW) == PREFIX(me.log, (index) - WINDOW))
+
+#ifdef BUG_ONE_FOLLOWER_SUFFICES
+#define FOLLOWERS_KEEP_UP(index) (IS_NEAR(left, index) || IS_NEAR(right, index))
+#else
+#define FOLLOWERS_KEEP_UP(index) (IS_NEAR(left, index) && IS_NEAR(right, index))
 #endif
 
 inline follow(n, new_term) {
@@ -143,7 +156,8 @@ end:
     :: d_step { CAN_COMMIT_WITH(right) -> commit_with(right) }
 
     /* The early commit. It may stop before any entry. */
-    :: d_step { me.leads && MAY_COMMIT_EARLY && MAX(me.commit, me.early) < EARLY_LIMIT ->
+    :: d_step { me.leads && MAY_COMMIT_EARLY && MAX(me.commit, me.early) < EARLY_LIMIT &&
+                FOLLOWERS_KEEP_UP(MAX(me.commit, me.early) + 1) ->
         me.early = MAX(me.commit, me.early) + 1;
         sent[me.term].commit = me.early }
 
@@ -160,5 +174,9 @@ end:
     :: d_step { me.leads && HAS_COMMITTED_IN_TERM &&
                 MIN(node[left].synced_term, node[right].synced_term) <= me.term ->
         assert(READ_INDEX >= LENGTH(applied)) }
+
+    /* The other follower may be down. The nodes are alike, so `left` stands for either. */
+    :: d_step { me.leads && me.early > me.commit && node[left].synced_term <= me.term ->
+        assert(IS_NEAR(left, me.early)) }
     od
 }

@@ -19,8 +19,8 @@ pytestmark = [
 ]
 
 
-def search(folder: Path, terms: int, entries: int, *bugs: str) -> str:
-    macros = [f"-D{macro}" for macro in (f"TERMS={terms}", f"ENTRIES={entries}", *bugs)]
+def search(folder: Path, terms: int, entries: int, *options: str) -> str:
+    macros = [f"-D{macro}" for macro in (f"TERMS={terms}", f"ENTRIES={entries}", *options)]
     subprocess.run(["spin", *macros, "-a", MODEL], cwd=folder, check=True)
     build = ["gcc", "-O1", "-w", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=3000", "-o", "pan", "pan.c"]
     subprocess.run(build, cwd=folder, check=True)
@@ -33,6 +33,11 @@ def test_early_commits_are_safe(tmp_path, terms, entries):
 
     assert "errors: 0" in report
     assert "Search not completed" not in report
+
+
+def test_a_read_waits_for_one_window_at_most(tmp_path):
+    assert "errors: 0" in search(tmp_path, 2, 3, "WINDOW=1")
+    assert "assertion violated" in search(tmp_path, 2, 3, "WINDOW=1", "BUG_ONE_FOLLOWER_SUFFICES")
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ import trouped.kv.apply
 import trouped.kv.machine
 import trouped.policy.join.joiner
 import trouped.policy.join.recognition
+import trouped.raft.early_commit
 import trouped.raft.election_timer
 import trouped.raft.follower
 import trouped.raft.leader
@@ -22,17 +23,19 @@ import trouped.raft.replication
 import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
+from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.raft_node import origin_keeper, recovery
+from trouped.actors.raft_node import elections, origin_keeper, recovery
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.placement import mover
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.shared.egress import Egress
+from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.transport.actor import Transport
 from trouped.actors.transport.state_check import StateCheck
 from trouped.environment import env
@@ -44,8 +47,10 @@ from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
+from trouped.policy.link_estimate import LinkEstimate
 from trouped.policy.origin import gate
 from trouped.policy.placement.decision import Placement
+from trouped.policy.placement.samples import RoundTrips
 from trouped.raft.messages import MsgAppResp, MsgHeartbeat, MsgVoteResp
 from trouped.storage.maintenance import kept_databases
 
@@ -144,6 +149,37 @@ def the_archiver_ignores_early_commits() -> list[Change]:
     return [
         (Archiver, "_standing", lambda self: standing(self)._replace(lacks_early_commits=False))
     ]
+
+
+def early_commits_ignore_laggards() -> list[Change]:
+    """As in release 0.6, the early index rises although no follower can soon have the entry."""
+    return [(trouped.raft.early_commit, "keeps_up", lambda *_: True)]
+
+
+def windows_are_never_tried() -> list[Change]:
+    """As in release 0.6, a longer route is taken for a queue."""
+    return [(LinkEstimate, "_consider_trial", lambda *_: None)]
+
+
+def placement_judges_reports() -> list[Change]:
+    """As in release 0.6, the time that entries take does not count."""
+    return [(RoundTrips, "replicated", lambda *_: None)]
+
+
+def laggards_succeed_a_leader() -> list[Change]:
+    """As in etcd, a stopping leader chooses the longest-connected voter."""
+
+    def hand_over(node: Any, peers: Any) -> int:
+        node.transfer_leader(to := min(since := peers.active_since(), key=since.get))
+        return to
+
+    return [(elections, "hand_over", hand_over)]
+
+
+def only_leaders_have_a_lag() -> list[Change]:
+    """As in release 0.6, a member without a leader reports no lag."""
+    lag = lasting.lag_seconds
+    return [(lasting, "lag_seconds", lambda shm: RaftState(shm).is_leader and lag(shm))]
 
 
 def leaving_members_may_lead() -> list[Change]:

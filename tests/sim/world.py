@@ -32,7 +32,7 @@ class World(Simulation):
 
     def __init__(self, seed: int, folder: Path, *, shows_trace: bool) -> None:
         super().__init__(seed, FaultyDisks)
-        self.chance, self.folder = self.scheduler.random, folder
+        self.seed, self.chance, self.folder = seed, self.scheduler.random, folder
         self.counts: Counter[str] = Counter()
         self.trace = Trace(self.scheduler, folder, self.counts, is_shown=shows_trace)
         self.members: dict[Machine, Member] = {}

@@ -27,6 +27,7 @@ class _Timing:
     seconds: float = 0.0
     position: int = 0
     sent_at: float = 0.0
+    latest_seconds: float = 0.0
 
 
 class FastQuorum:
@@ -52,8 +53,14 @@ class FastQuorum:
         timing = self._timings.get(member)
         if timing is not None and 0 < timing.position <= position:
             timing.position = 0
-            took = min(now - timing.sent_at, MEASURED_SECONDS_MAX)
+            took = timing.latest_seconds = min(now - timing.sent_at, MEASURED_SECONDS_MAX)
             timing.seconds += SMOOTHING * (took - timing.seconds)
+
+    def take_sample(self, member: int, now: float) -> tuple[float, float]:
+        """Return a voter's new response time and the age of its timed request; 0.0 for none."""
+        timing = self._timings.get(member) or _Timing()
+        latest, timing.latest_seconds = timing.latest_seconds, 0.0
+        return latest, now - timing.sent_at if timing.position else 0.0
 
     def rank(self, now: float) -> None:
         """Order the voters by their expected response time, for `complete`.

@@ -83,6 +83,10 @@ class Replicator:
         """Record that the core has handled a follower's response to a heartbeat."""
         self._reads.responded(member, self._raft.read_only.acks.get(member, 0), now)
 
+    def take_sample(self, member: int, now: float) -> tuple[float, float]:
+        """Return the `FastQuorum.take_sample` of a follower's entries."""
+        return self._appends.take_sample(member, now)
+
     def tick(self, now: float) -> None:
         """Choose the fastest followers from the response times so far, and end subscriptions."""
         self._appends.rank(now)

@@ -13,7 +13,7 @@ from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.policy.egress import Trust
 from trouped.policy.placement.report import Report, Seconds
-from trouped.policy.placement.samples import RecentMean
+from trouped.policy.placement.samples import WRITES_WINDOW_SECONDS, RecentMean
 from trouped.policy.placement.stall import NEEDED_ACTORS, Stall, StallDetector
 from trouped.raft.node import Raft
 from trouped.transport.peers.timing import PING_HEARTBEATS
@@ -21,8 +21,6 @@ from trouped.transport.shm.table import State
 
 SLOW_SECONDS: Final = 0.015
 """No leader could make shorter waits much shorter."""
-CLIENT_WINDOW_SECONDS: Final = 10.0
-"""Some clients write only this often."""
 LEADERLESS_ELECTION_TIMEOUTS: Final = 2
 
 
@@ -42,7 +40,7 @@ class Condition:
             for name in shm.names
             if name in (*NEEDED_ACTORS, "applier") or "gateway" in name
         }
-        self._client_waits = RecentMean(CLIENT_WINDOW_SECONDS)
+        self._client_waits = RecentMean(WRITES_WINDOW_SECONDS)
         self._syncs = RecentMean(WINDOW_SECONDS)
         self._leaderless_ticks = 0
         self.detector = StallDetector(raft.election_timeout, tick_seconds, PING_HEARTBEATS)

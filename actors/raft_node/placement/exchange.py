@@ -68,6 +68,11 @@ class Exchange:
         self._received = {peer: kept for peer, kept in self._received.items() if kept[0] > since}
         return {peer: report for peer, (_, report) in self._received.items()}
 
+    def replicated(self, peer: int, took: float, waited: float, now: float) -> None:
+        """Count the time of entries towards a link. See `RoundTrips.replicated`."""
+        if link := self._links.get(peer):
+            link.replicated(took, waited, now)
+
     def round_trips(self, now: float) -> dict[int, float]:
         """Return the round trip to each peer that gets reports."""
         return {peer: link.seconds(now) for peer, link in self._links.items()}
@@ -96,8 +101,10 @@ class Exchange:
         for peer, link in self._links.items():
             is_full = link.seconds(now) >= self._hopeless_seconds
             size = 0 if is_full else min(padding_bytes[peer], PADDING_BYTES_MAX)
-            link.sent(now)
+            link.sent(now, is_padded=size > 0)
             self._send(peer, Lane.APPEND, codec.encode(now, report, size))
+            if is_full:  # an untimed copy, because the first may never arrive
+                self._send(peer, Lane.CONTROL, codec.encode(0.0, report))
 
     def rest(self) -> None:
         """Forget the round trips, because no further report will replace a lost one."""

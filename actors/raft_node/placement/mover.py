@@ -33,15 +33,17 @@ class Mover:
         node: RawNode,
         condition: Condition,
         exchange: Exchange,
+        take_sample: Callable[[int, float], tuple[float, float]],
         record: Callable[[dict[str, Any]], None],
     ) -> None:
-        """`record(move)` keeps a move for the page's events and the diagnosis."""
+        """`take_sample` is the replicator's. `record(move)` keeps a move for observers."""
         config = actor.context.config
         self._node = node
         self._raft = node.raft
         self._log = actor.log
         self._condition = condition
         self._exchange = exchange
+        self._take_sample = take_sample
         self._transport = TransportState(actor.shm)
         self._shared = RaftState(actor.shm)
         self._is_enabled = config.leader_placement
@@ -77,6 +79,8 @@ class Mover:
         known = {peer.id: peer for peer in self._transport.peers()}
         others = sorted(raft.tracker.config.voters - {raft.id})
         peers = {member: known.get(member, PeerStatus(member)) for member in others}
+        for member in others:
+            self._time_entries(member, reports.get(member), now)
         own = self._condition.report(self._exchange.round_trips(now), now)._replace(
             hops=hops,
             rehearser=placement.rehearser if placement else 0,
@@ -86,6 +90,15 @@ class Mover:
             self._send(own, peers, reports.get(raft.lead))
         if placement and (move := placement.decide(self._situation(peers, reports, own, now))):
             self._make(move, placement, now)
+
+    def _time_entries(self, member: int, report: Report | None, now: float) -> None:
+        """Blame a link for what its entries take, unless the follower or a sync is the cause."""
+        took, waited = self._take_sample(member, now)
+        if self._node.is_leader and report and report.may_lead:
+            sync = report.sync_seconds
+            self._exchange.replicated(member, took - sync, waited - sync, now)
+        else:
+            self._exchange.replicated(member, 0.0, 0.0, now)
 
     def _own_placement(self) -> Placement | None:
         raft = self._raft
@@ -162,6 +175,8 @@ class Mover:
             )
             handover = Handover(placement.term + 1, move.to, move.before, placement.failures)
             self._transfer(handover, now)
+            if move.skips_entries:
+                self._node.force_transfer()
         if move.to not in self._announced:
             self._announced.add(move.to)
             seconds = typical(move.before.values()) if move.before else None

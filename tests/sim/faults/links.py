@@ -21,6 +21,10 @@ def links_around(*side: Member) -> list[Link]:
     return [links[route] for pair in pairs for route in (pair, pair[::-1])]
 
 
+def all_links(cluster) -> list[Link]:
+    return [link for member in cluster.members for link in links_around(member)]
+
+
 @contextmanager
 def changed(links: list[Link], **changes) -> Iterator[None]:
     for link in links:

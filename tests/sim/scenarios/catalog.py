@@ -39,6 +39,10 @@ RARE_STEPS = (
     "struck in a turn of snapshotter",
 )
 MOVED = "LOG another member would serve clients better, transferring leadership"
+LASTING_FAULTS = (
+    *("catch_up_without_a_spare", "stop_beside_a_laggard", "longer_route", "thin_leader"),
+    *("thin_everywhere", "leader_without_entries", "lost_quorum", "stop_behind_a_follower"),
+)
 SCENARIOS = {
     "general": Listing("general:General", 64, GENERAL_EVENTS),
     "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
@@ -50,7 +54,6 @@ SCENARIOS = {
         "early_commits:FollowerAhead", 2, ("early commit",), allows_tiny=False
     ),
     "learner-first": Listing("early_commits:LearnerFirst", 3, ("early commit",)),
-    "backup-behind": Listing("early_commits:BackupBehind", 3, allows_tiny=False),
     "lost-read-index": Listing("early_commits:LostReadIndex", 2),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
     "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
@@ -109,4 +112,8 @@ SCENARIOS = {
     "stuck-transport": Listing("timers:StuckTransport", 2),
     "foreign-alarms": Listing("timers:ForeignAlarms", 2),
     "unused-token": Listing("timers:UnusedToken", 2),
+    **{
+        name.replace("_", "-"): Listing(f"availability:{name}", 3, allows_tiny=False)
+        for name in LASTING_FAULTS
+    },
 }

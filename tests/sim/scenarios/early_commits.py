@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import ClassVar
 
 from tests.sim.client import Client
@@ -37,18 +38,6 @@ async def interrupt_link(member: Member) -> None:
         await asyncio.sleep(0.4)
 
 
-def _append_without_sending(core) -> None:
-    """Append as if the connections for entries were congested, and those for heartbeats not."""
-    for member, progress in core.raft.tracker.progress.items():
-        if member != core.raft.id:
-            progress.become_snapshot(progress.match)
-    core.propose([encode_batch(0, 0, 0, b"", [])] * 10)
-
-
-def all_links(cluster: Cluster) -> list:
-    return [link for member in cluster.members for link in links.links_around(member)]
-
-
 class EarlyCommits(Scenario):
     """A short storm on long links and uneven disks, with writers and readers at every member."""
 
@@ -68,7 +57,7 @@ class EarlyCommits(Scenario):
 
     async def disturb(self) -> None:
         cluster, chance = self.cluster, self.chance
-        for link in all_links(cluster):
+        for link in links.all_links(cluster):
             link.delay_seconds = chance.choice((0.001, 0.005, 0.03, 0.06))
         for member in cluster.members:
             member.volume.sync_seconds = chance.choice((0.001, 0.002, 0.03))
@@ -115,7 +104,7 @@ class FollowerAhead(_Scripted):
 
     async def disturb(self) -> None:
         cluster = self.cluster
-        with links.changed(all_links(cluster), delay_seconds=self.ROUND_TRIP_SECONDS / 2):
+        with links.changed(links.all_links(cluster), delay_seconds=self.ROUND_TRIP_SECONDS / 2):
             await asyncio.sleep(5.0)
             leader = await cluster.await_leader()
             follower = self.chance.choice(cluster.others(leader))
@@ -148,28 +137,6 @@ class FollowerAhead(_Scripted):
         return response.header.revision
 
 
-class BackupBehind(_Scripted):
-    """The leader's archiver stops without a write that a follower has answered. It must say so."""
-
-    async def begin(self) -> None:
-        self.cluster.plan.has_backup = True
-        await super().begin()
-
-    async def disturb(self) -> None:
-        await asyncio.sleep(3.0)
-        cluster, leader = self.cluster, await self.cluster.await_leader()
-        client = Client(cluster, "client", member=self.chance.choice(cluster.others(leader)))
-        assert not leader.has_logged("the backup is behind")
-        with links.changed(all_links(cluster), delay_seconds=0.05):
-            put = asyncio.create_task(client.call("KV/Put", key=b"k"))
-            await asyncio.sleep(0.075)
-            with links.changed(links.links_around(leader)[1::2], is_cut=True):
-                await put
-                leader.command("archiver", cmd="stop")
-                await asyncio.sleep(0.8)
-                assert leader.has_logged("a follower may have acknowledged"), "a silent stop"
-
-
 class LostReadIndex(_Scripted):
     """A read index names entries that die with the leader. The read must still be answered."""
 
@@ -177,7 +144,10 @@ class LostReadIndex(_Scripted):
         await asyncio.sleep(3.0)
         cluster, leader = self.cluster, await self.cluster.await_leader()
         follower = self.chance.choice(cluster.others(leader))
-        leader.node.inject(Drive(_append_without_sending))
+        for link in links.links_around(leader):
+            link.packet_bytes_max = 4000
+        entries = [encode_batch(0, 0, 0, b"", [])] * 1000
+        leader.node.inject(Drive(lambda core: core.propose(entries)))
         await asyncio.sleep(0.05)
         read_index = leader.node.raft.early_index
         read = asyncio.create_task(
@@ -189,3 +159,5 @@ class LostReadIndex(_Scripted):
             await campaign(follower)
             await read
             assert follower.applied_index < read_index
+        for link in links.links_around(leader):
+            link.packet_bytes_max = inf

@@ -11,7 +11,7 @@ from tests.sim import plan
 from tests.sim.checks.recovery import NeedsForceError, Recovery
 from tests.sim.client import Client
 from tests.sim.cluster import Cluster
-from tests.sim.faults import clients, data, links, machines, membership
+from tests.sim.faults import clients, data, lasting, links, machines, membership
 from tests.sim.faults.nemesis import Fault, inject, strike
 from tests.sim.member import Member
 from tests.sim.workloads.keys import Keys
@@ -82,6 +82,7 @@ class General(Scenario):
     sizes = (1, 3, 3, 3, 3, 3, 3, 5)
     faults = (*Scenario.faults, machines.fill_disk, machines.fill_disk)
     learner_share = 0.4
+    seconds_max = 150.0
 
     def draw_plan(self) -> plan.Plan:
         return plan.draw_with_features(self.chance, self.sizes, self.flags)
@@ -91,7 +92,15 @@ class General(Scenario):
         return workloads(cluster, kinds + [Users] * cluster.plan.has_users)
 
     async def begin(self) -> None:
+        # Odd seeds have tiny thresholds, with which nothing is achieved in time.
+        turn, is_tiny = divmod(self.world.seed % (3 * len(lasting.FAULTS)), 2)
+        is_due = turn < len(lasting.FAULTS) and not is_tiny and self.cluster.plan.size == 3
+        if is_due and lasting.FAULTS[turn] in lasting.BACKUP_FAULTS:
+            self.cluster.plan.has_backup = True
         await super().begin()
+        if is_due:
+            self.world.note(f"FAULT {lasting.FAULTS[turn].__name__}", self.cluster.members[0])
+            await lasting.FAULTS[turn](self.cluster)
         if self.cluster.plan.has_users:
             await enable_auth(Client(self.cluster, "founder"))
 

@@ -8,7 +8,7 @@ from itertools import combinations
 from typing import ClassVar
 
 from tests.sim.client import Client
-from tests.sim.faults.links import changed, links_around
+from tests.sim.faults.links import all_links, changed, links_around
 from tests.sim.member import Member
 from tests.sim.scenarios.general import Scenario, workloads
 from tests.sim.workloads.keys import Keys
@@ -102,9 +102,10 @@ class EvenSites(UnevenSites):
         cluster, chance = self.cluster, self.chance
         await asyncio.sleep(2.0)
         leader, before = await cluster.await_leader(), cluster.raft.last_leader
-        links = [link for member in cluster.members for link in links_around(member)]
         delay, sync = chance.choice((0.005, 0.04, 0.15)), chance.choice((0.001, 0.02, 0.1))
-        with changed(links, delay_seconds=delay, bytes_per_second=chance.choice((3e5, 1e8))):
+        with changed(
+            all_links(cluster), delay_seconds=delay, bytes_per_second=chance.choice((3e5, 1e8))
+        ):
             for member in cluster.members:
                 member.volume.sync_seconds = member.volume.jitter_seconds = sync
             (absent := chance.choice(cluster.others(leader))).stop()

@@ -7,8 +7,8 @@ from typing import ClassVar
 
 from tests.sim.client import Client
 from tests.sim.faults import links
+from tests.sim.faults.links import all_links
 from tests.sim.member import Member
-from tests.sim.scenarios.early_commits import all_links
 from tests.sim.scenarios.general import Scenario, workloads
 from tests.sim.workloads.keys import Keys
 from trouped.actors.simulated.disk import SYNC_SECONDS
@@ -125,4 +125,5 @@ class Failover(SteadyLeader):
             await fault(leader)
             await asyncio.sleep(FAULT_SECONDS)
             assert self.cluster.leader, f"no leader after {fault.__name__}"
+            assert self.cluster.leader.has_logged("is starting a new election"), "a silent campaign"
             assert term < raft.last_leader[1] <= term + SPLIT_TERMS, f"after {fault.__name__}"

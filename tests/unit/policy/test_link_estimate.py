@@ -17,7 +17,7 @@ from trouped.policy.link_estimate import (
 @pytest.mark.parametrize("bytes_per_second", [1e6, 1e7, 1e9])
 @pytest.mark.parametrize("sync", [0.0, 0.5])
 def test_the_window_fills_a_link_but_not_its_queue(round_trip, bytes_per_second, sync) -> None:
-    estimate, total, cycle = LinkEstimate(), 1, round_trip + sync
+    estimate, total, cycle, longer = LinkEstimate(), 1, round_trip + sync, 0
     estimate.answered(round_trip)
     for ping in range(100):  # the router's queue has no limit
         window = estimate.window_bytes
@@ -26,7 +26,8 @@ def test_the_window_fills_a_link_but_not_its_queue(round_trip, bytes_per_second,
         estimate.delivered(total, sync, ping / 2)
         estimate.answered(round_trip + max(0.0, queued))
         assert ping < 10 or rate == bytes_per_second or window == WINDOW_BYTES_MAX
-        assert queued <= cycle + 0.21
+        longer += queued > cycle + 0.21
+    assert longer <= 6, "only trials lengthen the queue"
 
 
 def test_a_restarted_counter_or_an_idle_link_leaves_the_smallest_window() -> None:
@@ -64,3 +65,18 @@ def test_the_route_follows_a_longer_link_but_not_busy_cpus() -> None:
 )
 def test_a_request_travels_to_the_leader_and_a_quorum(round_trips, leader, seconds) -> None:
     assert network_seconds(round_trips, leader) == seconds
+
+
+@pytest.mark.parametrize("message_bytes", [1, 512 << 10])
+def test_the_window_grows_after_a_route_has_become_longer_under_load(message_bytes) -> None:
+    estimate, total = LinkEstimate(), 1
+    estimate.answered(0.001)
+    for ping in range(50):
+        round_trip, bytes_per_second = (0.001, 5e5) if ping < 30 else (0.4, 1e7)
+        in_flight = -(-estimate.window_bytes // message_bytes) * message_bytes
+        rate = min(bytes_per_second, in_flight / round_trip)
+        total += int(rate / 2)
+        estimate.answered(max(round_trip, in_flight / bytes_per_second))
+        estimate.delivered(total, 0.0, ping / 2)
+
+    assert rate == bytes_per_second

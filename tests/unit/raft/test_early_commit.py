@@ -65,6 +65,24 @@ def test_an_entry_that_may_not_commit_early_holds_back_the_rest_until_its_commit
     assert (network[1].datas(), network[2].datas()) == ([b"a", b"late"], [b"a", b"late", b"b"])
 
 
+@pytest.mark.parametrize("lag", ["probed", "read back", "full window"])
+def test_a_read_waits_for_no_entry_while_a_follower_lags(lag):
+    network = elected()
+    raft = network[1].node.raft
+    if lag == "probed":
+        network[1].node.report_unreachable(3)
+    elif lag == "read back":
+        raft.behind.add(3)
+    else:
+        raft.tracker.progress[3].inflights.resize(1)
+    propose_unacknowledged(network, b"xx")
+
+    network[1].node.read_index(b"read")
+    network.settle()
+
+    assert (network[2].datas(), network[1].reads[0].index) == ([], 1)
+
+
 def test_a_learner_waits_for_the_leaders_commit():
     network = elected(4)
     network[1].node.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4))

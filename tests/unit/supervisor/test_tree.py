@@ -46,8 +46,8 @@ def test_a_standby_is_one_more_gateway_and_says_why_it_is_there() -> None:
     assert gateway.reason != standby.reason
 
 
-def test_the_transport_outlives_the_raft_node_that_hands_leadership_over() -> None:
-    assert [spec.name for spec in children(2) if spec.stops_last] == ["transport"]
+def test_the_transport_and_the_applier_outlive_the_raft_node() -> None:
+    assert [spec.name for spec in children(2) if spec.stops_last] == ["transport", "applier"]
 
 
 def test_only_the_writers_keep_the_lock_of_the_data_directory() -> None:

@@ -19,7 +19,7 @@ SLOTS = {
         "member_id": 2,
         "term": 3,
         "leader": 4,
-        "is_leader": 1,
+        "led_term": 3,
         "early_index": 50,
     },
     ("applier", ApplierState): {"revision": 40, "applied_index": 50},
@@ -39,7 +39,7 @@ LEADER = Standing(1, 2, 3, 4, True, 40, True, 48, True, False, 9, lacks_early_co
     [
         ({}, {}),
         ({"early_index": 51}, {"lacks_early_commits": True}),
-        ({"is_leader": 0, "ready": 0}, {"is_leader": False, "is_ready": False}),
+        ({"led_term": 0, "ready": 0}, {"is_leader": False, "is_ready": False}),
         ({"applied_index": 0, "early_index": 0}, {"revision": 0}),
         ({"confirmed_index": 0}, {"is_confirmed": False}),
         (

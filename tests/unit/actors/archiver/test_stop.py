@@ -40,8 +40,13 @@ def test_last_leader_uploads_after_it_has_lost_its_quorum(world, trio):
     assert world.restored(trio.store) == trio.state
 
 
-def test_stop_reports_writes_that_only_a_follower_may_have_applied(world):
+def test_stop_waits_for_writes_that_only_a_follower_may_have_applied(world):
     cluster = world.cluster()
     cluster.put()
     cluster.leader.lacks_early_commits = True
-    assert "a follower may have acknowledged" in finish(cluster.leader)["reason"]
+    assert not any(cluster.leader.uploader.finish() for _ in range(5))
+    assert "a follower may have acknowledged" in cluster.leader.uploader.shortfall()["reason"]
+
+    cluster.put()
+    cluster.leader.lacks_early_commits = False
+    assert not finish(cluster.leader)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
+from tests.support.actors.log import KeptLog
 from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.raft_node.apply_queue import APPLY_BYTES_MAX, APPLY_MESSAGES_MAX, ApplyQueue
 from trouped.actors.raft_node.core import make_core
@@ -50,7 +51,15 @@ def log_of(count: int, data: bytes = b"x") -> StoredState:
 def queue_of(stored: StoredState) -> tuple[ApplyQueue, Applier]:
     """Return a follower's apply queue, whose stream is open at index 0."""
     applier: Any = Applier()
-    node = make_core(1, stored, election_ticks=10, pre_vote=True, rng=lambda _: 0)
+    node = make_core(
+        1,
+        stored,
+        election_ticks=10,
+        pre_vote=True,
+        rng=lambda _: 0,
+        reads_back=False,
+        log=KeptLog(),
+    )
     queue = ApplyQueue(
         node.raft, applier, applier.send, lambda: applier.open, applier.wake_ups.append
     )

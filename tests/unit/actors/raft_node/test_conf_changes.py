@@ -34,7 +34,7 @@ class Leader:
         self.raft = SimpleNamespace(
             id=1,
             pending_conf_index=3,
-            log=SimpleNamespace(applied=3, compacted_index=0),
+            log=SimpleNamespace(applied=3, committed=3),
             tracker=SimpleNamespace(
                 config=config, progress=dict.fromkeys(config.voters, SimpleNamespace(match=3))
             ),

@@ -210,8 +210,11 @@ def test_leaving_without_leadership_needs_no_waiting(tmp_path: Path) -> None:
     assert rules.may_stop(time.monotonic()) == 0.0
 
 
-@pytest.mark.parametrize(("matches", "successor"), [((9, 9), 2), ((8, 9), 3), ((8, 8), 2)])
-def test_a_leader_hands_over_to_a_voter_that_needs_no_snapshot(matches, successor) -> None:
+@pytest.mark.parametrize(
+    ("matches", "applied", "successor"),
+    [((9, 10), (7, 7), 2), ((8, 9), (8, 7), 3), ((7, 8), (7, 7), 3), ((9, 9), (7, 8), 3)],
+)
+def test_a_leader_hands_over_to_the_most_current_voter(matches, applied, successor) -> None:
     voters = ConfState((1, 2, 3))
     stored = StoredState(
         HardState(5, 0, 9), Snapshot(b"", SnapshotMetadata(9, 5, voters)), [], 9, voters
@@ -222,7 +225,9 @@ def test_a_leader_hands_over_to_a_voter_that_needs_no_snapshot(matches, successo
     node.step(MsgVoteResp(1, 2, 6, reject=False))
     node.raft.tracker.progress[2].match, node.raft.tracker.progress[3].match = matches
     peers = SimpleNamespace(
-        longest_active=lambda members: min(members, default=0), round_trip=lambda _: 0.0
+        active_since=lambda: {2: 1, 3: 2},
+        index_of=lambda one: applied[one - 2],
+        round_trip=lambda _: 0.0,
     )
 
     assert elections(node).leave(peers) == node.raft.lead_transferee == successor

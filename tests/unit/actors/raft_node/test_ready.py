@@ -156,11 +156,11 @@ def test_a_deposed_leader_does_not_seem_to_lead_the_next_term_while_it_writes(
     write, published = leader.disk.write, []
 
     def observed_write(*arguments: Any) -> None:
-        published.append((leader.word(RaftState.term), leader.word(RaftState.is_leader)))
+        published.append(leader.word(RaftState.led_term))
         write(*arguments)
 
     monkeypatch.setattr(leader.disk, "write", observed_write)
     leader.receive(MsgVote(leader.id, rival.id, term + 1, last, term, CAMPAIGN_TRANSFER))
     flush(leader)
 
-    assert published == [(term + 1, 0)]
+    assert published == [term]

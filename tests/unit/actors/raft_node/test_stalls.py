@@ -51,6 +51,7 @@ class Leader:
             self,
             self.condition,
             Exchange(lambda *_: None, lambda _: None, 0.1, 1.0),
+            lambda *_: (0.0, 0.0),
             [].append,
         )
         self.run(ticks=1)

@@ -10,15 +10,13 @@ from trouped.actors.shared.peer_status import DirectStatus, PeerStatus
 from trouped.transport.shm.table import Cell, SharedTable
 
 
-def test_longest_active_peer_is_found(tmp_path: Path) -> None:
+def test_each_peer_has_the_time_since_which_it_responds(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     for slot, (peer, since) in enumerate(((7, 30), (8, 10), (9, 20), (4, 0))):
         set_peer(shm, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: since})
     peers = PeerStatus(shm)
 
     assert peers.active_since() == {7: 30, 8: 10, 9: 20, 4: 0}
-    assert peers.longest_active({4, 7, 9}) == 9  # 8 is a learner
-    assert peers.longest_active({4, 5}) == 0
 
 
 def test_longest_round_trip_is_that_of_the_farthest_peer(tmp_path: Path) -> None:

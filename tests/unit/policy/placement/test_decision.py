@@ -146,8 +146,23 @@ def test_a_member_that_catches_up_is_left_out_until_it_stops() -> None:
     cluster = Cluster({(1, 3): 1.5})
     cluster.ticks = 10_000
 
-    assert cluster.run(60, lambda: cluster.known[3].update(match=cluster.ticks // 30)) is None
-    assert cluster.run(30) == (26, 2)
+    assert (
+        cluster.run(60, lambda: cluster.known[3].update(match=2 * cluster.ticks - 20_000)) is None
+    )
+    assert cluster.run(30) == (27, 2)
+
+
+def test_a_member_that_falls_ever_further_behind_counts() -> None:
+    cluster = Cluster({(1, 3): 1.5})
+
+    assert cluster.run(60, lambda: cluster.known[3].update(match=cluster.ticks // 30))[1] == 2
+
+
+def test_a_stalled_leader_keeps_trying_the_current_follower() -> None:
+    cluster = Cluster(stall=Stall("stuck", 0))
+    cluster.known[2] = {"match": 0, "applied_index": 5}
+
+    assert [cluster.run(1), cluster.run(1)] == [(0, 3), (0, 3)]
 
 
 @pytest.mark.parametrize("stall", [None, Stall("stuck", 0)])
@@ -226,8 +241,8 @@ def test_a_mean_ignores_one_hiccup_but_not_repeated_losses() -> None:
 
 def test_a_lost_report_counts_until_a_later_one_is_echoed() -> None:
     trips = RoundTrips(5.0)
-    trips.sent(1.0)
-    trips.sent(3.0)
+    trips.sent(1.0, is_padded=False)
+    trips.sent(3.0, is_padded=False)
     assert trips.seconds(3.5) == 2.5
 
     for _ in range(2):

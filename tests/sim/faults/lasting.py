@@ -1,0 +1,164 @@
+"""Faults of three healthy members, each with what the cluster must achieve while it lasts."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tests.sim.client import Client, prefix
+from tests.sim.cluster import Cluster
+from tests.sim.faults.links import all_links, changed, cut_off, links_around
+from tests.sim.member import Member
+from trouped.actors.metrics.backup import lag_seconds
+from trouped.actors.metrics.layout import ArchiverMetric
+from trouped.net.client.errors import CallError
+
+THIN = {"bytes_per_second": 250_000}
+PLACEMENT_SECONDS = 40.0
+
+
+def _without_entries(member: Member):
+    return changed(links_around(member), packet_bytes_max=4000)
+
+
+async def _roles(cluster: Cluster) -> list[Member]:
+    """Return the leader, and then the followers."""
+    await asyncio.sleep(3.0)
+    leader = await cluster.await_leader()
+    return [leader, *cluster.chance.sample(cluster.others(leader), 2)]
+
+
+async def _put(member: Member, size: int = 0, seconds: float = 8.0) -> int:
+    client = Client(member.cluster, "writer", member=member, patience_seconds=seconds)
+    response = await client.call("KV/Put", key=b"lasting", value=bytes(size))
+    client.disconnect()
+    return response.header.revision
+
+
+async def catch_up_without_a_spare(cluster: Cluster) -> None:
+    """A leader that can confirm its quorum serves reads, although it can commit nothing."""
+    leader, late, other = await _roles(cluster)
+    with _without_entries(late):
+        for _ in range(3):
+            await _put(leader, 200_000)
+        await asyncio.sleep(0.1)  # for lazy replication
+        with cut_off(other):
+            with suppress(CallError):
+                await _put(leader, seconds=0.3)
+            reader = Client(cluster, "reader", member=leader, patience_seconds=1.0)
+            for _ in range(8):
+                try:
+                    await reader.call("KV/Range", **prefix(b"keys/"))
+                except CallError:
+                    assert cluster.leader is not leader, "a leader with a quorum serves no read"
+                await asyncio.sleep(0.2)
+
+
+async def longer_route(cluster: Cluster) -> None:
+    """A transfer speeds up when its thin link gives way to a long and wide one."""
+    leader, late, _ = await _roles(cluster)
+    late.hold()
+    writer = Client(cluster, "writer", member=leader, patience_seconds=8.0)
+    for number in range(40):
+        await writer.call(
+            "KV/Put", key=b"bulk/%d" % number, value=cluster.chance.randbytes(250_000)
+        )
+    await asyncio.sleep(2.0)
+    index = leader.applied_index
+    with changed(links_around(late), **THIN):
+        late.release()
+        await asyncio.sleep(6.0)
+    with changed(links_around(late), delay_seconds=0.2):
+        await cluster.world.until("the transfer ends", lambda: late.applied_index >= index, 15.0)
+    deleted = await writer.insist("KV/DeleteRange", **prefix(b"bulk/"))
+    await writer.insist("KV/Compact", "compacted", revision=deleted.header.revision)
+
+
+async def _write_now_and_then(cluster: Cluster, member: Member) -> bool:
+    """Return whether the leader has changed in time."""
+    before, pause = cluster.raft.last_leader, cluster.chance.choice((0.5, 3.0))
+    deadline = cluster.scheduler.now + PLACEMENT_SECONDS
+    while cluster.raft.last_leader == before and cluster.scheduler.now < deadline:
+        with suppress(CallError):
+            await _put(member, 100_000)
+        await asyncio.sleep(pause)
+    return cluster.raft.last_leader != before
+
+
+async def thin_leader(cluster: Cluster) -> None:
+    """A leader behind thin links hands over, although they are mostly idle."""
+    leader, follower, _ = await _roles(cluster)
+    with changed(links_around(leader), **THIN):
+        assert await _write_now_and_then(cluster, follower), "a leader behind thin links stays"
+
+
+async def thin_everywhere(cluster: Cluster) -> None:
+    """A leader whose links are no thinner than the others' stays."""
+    _, follower, _ = await _roles(cluster)
+    with changed(all_links(cluster), **THIN):
+        assert not await _write_now_and_then(cluster, follower), "equal members take turns"
+
+
+async def leader_without_entries(cluster: Cluster) -> None:
+    """A leader whose links carry only heartbeats hands over."""
+    leader, *followers = await _roles(cluster)
+    with _without_entries(leader):
+        assert await _write_now_and_then(cluster, leader), "a leader that commits nothing stays"
+        await asyncio.sleep(1.0)
+        await _put(followers[0], 100_000)
+
+
+async def stop_beside_a_laggard(cluster: Cluster) -> None:
+    """A stopping leader hands over to the follower that is current."""
+    leader, late, current = await _roles(cluster)
+    with _without_entries(late):
+        await _put(leader, 10_000)
+        leader.command("raft-node", cmd="stop")
+        await cluster.world.until(
+            "the current follower leads", lambda: cluster.leader is current, 0.4
+        )
+
+
+async def _await_backup(cluster: Cluster, revision: int) -> None:
+    def is_archived() -> bool:
+        return cluster.leader.metric("archiver", ArchiverMetric.REVISION) >= revision
+
+    await cluster.world.until("the backup has the write", is_archived)
+
+
+async def lost_quorum(cluster: Cluster) -> None:
+    """The backup has the last write, or else the survivor's lag says that it may not."""
+    leader, *_ = await _roles(cluster)
+    await _await_backup(cluster, await _put(leader))
+    revision = await _put(leader)
+    with cut_off(leader):
+        for follower in cluster.others(leader):
+            follower.hold()
+        await asyncio.sleep(8.0)
+        is_archived = leader.metric("archiver", ArchiverMetric.REVISION) >= revision
+        assert is_archived or (lag_seconds(leader.shm) or 0) > 7, "the lag hides a missing write"
+    for follower in cluster.others(leader):
+        follower.release()
+
+
+async def stop_behind_a_follower(cluster: Cluster) -> None:
+    """A stopping archiver waits for a write that only a follower has answered, and says so."""
+    leader, follower, _ = await _roles(cluster)
+    await _await_backup(cluster, await _put(leader))
+    with changed(all_links(cluster), delay_seconds=0.05):
+        put = asyncio.create_task(_put(follower))
+        await asyncio.sleep(0.075)
+        with changed(links_around(leader)[1::2], is_cut=True):
+            await put
+            leader.command("archiver", cmd="stop")
+            await asyncio.sleep(0.6)
+            assert leader.has_logged("a follower may have acknowledged"), "a silent stop"
+        await asyncio.sleep(4.0)
+    assert not leader.has_logged("stopping although"), "the archiver gives up"
+
+
+BACKUP_FAULTS = (lost_quorum, stop_behind_a_follower)
+FAULTS = (
+    *(catch_up_without_a_spare, stop_beside_a_laggard, longer_route),
+    *(thin_leader, thin_everywhere, leader_without_entries, *BACKUP_FAULTS),
+)
