@@ -38,10 +38,10 @@ RUN case "$WITH_ETCDCTL" in \
     esac
 COPY --from=build /opt/trouped /opt/trouped
 # Any user may run a member: it creates private subdirectories for its data and its sockets. The
-# second line has the paths at which users of etcd's image mount volumes. A new named volume
-# inherits the mode of its mount point.
+# second line has the paths at which users of etcd's and Bitnami's images mount volumes. A new named
+# volume inherits the mode of its mount point.
 RUN install -d -m 1777 /var/lib/trouped /run/trouped \
-        /var/lib/etcd /var/etcd /etcd-data \
+        /var/lib/etcd /var/etcd /etcd-data /bitnami /bitnami/etcd /bitnami/etcd/data \
     && ln -s /opt/trouped/bin/trouped /usr/local/bin/etcd \
     && ln -s /opt/trouped/bin/etcdutl /usr/local/bin/etcdutl
 ENV PATH=/opt/trouped/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \

@@ -1,4 +1,4 @@
-"""How a program recognises that it runs in trouped's container image."""
+"""How a program recognises that it runs in trouped's container image, or in a throwaway cluster."""
 
 from __future__ import annotations
 
@@ -6,3 +6,5 @@ from typing import Final
 
 IN_CONTAINER: Final = "TROUPED_IN_CONTAINER"
 """The environment variable that the image sets."""
+TEMPORARY_DATA: Final = "TROUPED_TEMPORARY_DATA"
+"""The environment variable that marks a member's data as meant to be lost, as in a test."""

@@ -33,12 +33,14 @@ import pykka
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.runtime.base import RESTART_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.daemon.log_sink import LogSink
 from trouped.net.listen import stop_listening
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE
+from trouped.supervisor.deleted_data import DeletedData
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
@@ -196,6 +198,7 @@ class RootActor(pykka.ThreadingActor):
         self._watchdog = StuckDetector(shm)
         self._init_daemon = InitDaemon(environment.notify_socket, shm, sink)
         self._crashes = CrashReporter(environment.run_dir, environment.data_dir)
+        self._deleted = DeletedData(environment.data_dir, environment.config.wal_dir, sink)
         self._is_halting = False
         self.was_asked_to_stop = False
         self.exit_code = 0
@@ -595,12 +598,20 @@ class RootActor(pykka.ThreadingActor):
     def _begin_stop(self) -> None:
         if self._stopping_since is None:
             self._stopping_since = self._last_stop_check = time.monotonic()
+            self._hold_deleted_data()
             self._init_daemon.stopping()
             self._refuse_clients()
             self._stop_next()
 
+    def _hold_deleted_data(self) -> None:
+        has_raft = "raft-node" in self._shm.names
+        self._deleted.hold(
+            self._pids, is_only_copy=has_raft and RaftState(self._shm).sole_voter > 0
+        )
+
     def _halt(self, finder: str) -> None:
         """Kill all children, because a graceful stop would go on serving and voting."""
+        self._hold_deleted_data()
         for child in self._pids.values():
             self._kill(child)
         self._is_halting, self.exit_code = True, STORAGE_EXIT_CODE
@@ -689,6 +700,7 @@ class RootActor(pykka.ThreadingActor):
             stop_listening(descriptor)
         self._shm.set("root", Cell.STATE, State.STOPPED)
         self._drain_log()
+        self._deleted.write_back()
         self._crashes.settle()
         self._sink.log("info", "stopped", exit_code=self.exit_code)
         self._sink.flush()

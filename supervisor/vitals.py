@@ -13,6 +13,7 @@ from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
+from trouped.actors.metrics.backup import lag_seconds
 from trouped.actors.metrics.layout import (
     ApplierMetric,
     ArchiverMetric,
@@ -30,7 +31,7 @@ from trouped.base.settings import SETTINGS
 from trouped.supervisor.catch_up import CatchUpMeter, Position
 from trouped.supervisor.pace import PaceSampler
 from trouped.supervisor.pauses import PauseMeter
-from trouped.supervisor.volumes import volumes
+from trouped.supervisor.volumes import volatility, volumes
 from trouped.transport.local.cgroup import Cgroup, CgroupUsage
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -64,6 +65,7 @@ class SupervisorVitals:
     """Samples one member. `tick` runs on the supervisor's thread, and the rest on another."""
 
     def __init__(self, shm: SharedTable, config: ActorConfig, run_dir: Path) -> None:
+        self._volatility = volatility(config.data_dir, config.wal_dir)
         now = time.monotonic()
         self._shm = shm
         self._config = config
@@ -174,6 +176,7 @@ class SupervisorVitals:
             "is_full": bool(self._raft.no_space or self._applier.no_space),
             "lacks_inodes": self._applier.no_space == NO_INODES,
             "lacks_checksums": bool(self._metric("snapshotter", SnapshotterMetric.LACKS_CHECKSUMS)),
+            "volatility": self._volatility,
             "is_log_blocked": bool(self._raft.no_space),
             "available_bytes": self._metric("applier", ApplierMetric.DISK_AVAILABLE_BYTES),
             "room_bytes": self._metric("applier", ApplierMetric.DISK_ROOM_BYTES),
@@ -203,8 +206,9 @@ class SupervisorVitals:
 
         if "archiver" not in self._shm.names:
             return None
+        lag = lag_seconds(self._shm)
         return {
-            "lag_seconds": age_seconds(ArchiverMetric.COMPLETE_MS),
+            "lag_seconds": lag and round(lag, 1),
             "snapshot_age_seconds": age_seconds(ArchiverMetric.SNAPSHOT_MS),
             "interval_seconds": self._config.backup_interval_seconds,
             "snapshot_interval_seconds": self._config.backup_snapshot_interval_seconds,

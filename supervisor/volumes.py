@@ -1,13 +1,58 @@
-"""Measures the volumes that hold a member's database and its Raft log."""
+"""Describes the volumes that hold a member's database and its Raft log."""
 
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from trouped.base.image import IN_CONTAINER, TEMPORARY_DATA
+from trouped.transport.local.cgroup import unescaped
 
 if TYPE_CHECKING:
     from trouped.observe.health.schema import Volume
+
+MOUNTS: Final = Path("/proc/self/mountinfo")
+
+
+class Mount(NamedTuple):
+    """A mount point, its type of file system, and the directory of that which it shows."""
+
+    point: Path
+    kind: str
+    source: str
+
+
+def mount_of(path: Path) -> Mount:
+    """Return the mount that holds a path, which need not exist."""
+    path, found = path.resolve(), Mount(Path("/"), "", "")
+    with suppress(OSError):
+        for line in MOUNTS.read_text(errors="surrogateescape").splitlines():
+            mount, _, rest = line.partition(" - ")
+            source, point = map(unescaped, mount.split()[3:5])
+            if path.is_relative_to(point) and Path(point).is_relative_to(found.point):
+                found = Mount(Path(point), rest.split()[0], source)
+    return found
+
+
+def volatility(*directories: str) -> str:
+    """Say why one of these directories will not outlive its member, or return ""."""
+    for directory in () if os.environ.get(TEMPORARY_DATA) else filter(None, directories):
+        mount, where = mount_of(Path(directory)), ""
+        if mount.kind in ("tmpfs", "ramfs"):
+            where = f"in memory ({mount.kind})"
+        elif re.search(r"/volumes/[0-9a-f]{64}/_data$", mount.source):
+            where = "on an anonymous volume, which a new container does not get"
+        elif "/kubernetes.io~empty-dir/" in mount.source:
+            where = "on an emptyDir, which is deleted with the pod"
+        elif mount.point == Path("/") and os.environ.get(IN_CONTAINER):
+            where = "on no volume, and is deleted with the container"
+        if where:
+            shown = os.fsencode(os.path.abspath(directory)).decode(errors="replace")
+            return f"{shown} is {where}"
+    return ""
 
 
 def volumes(data_dir: str, wal_dir: str) -> list[Volume]:

@@ -42,6 +42,8 @@ from trouped.policy.state_comparison import SAMPLE_INTERVAL, SAMPLE_STEP
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
+    DatabaseError,
+    exists,
     generation,
     open_installed,
     open_or_create,
@@ -93,6 +95,8 @@ class Applier(Actor):
     def on_start(self) -> None:
         """Open or create the database. Runs on the actor's thread."""
         self._directory = self.context.data_dir / "member" / "db"
+        if self._shared.applied_index and not exists(self._directory):
+            raise DatabaseError(f"{self._directory} was deleted while the member was using it")
         self._disk = DiskSpace(self, self._shared, self.context.data_dir / "member")
         self._maintenance = Maintenance(
             self, self._shared, self._disk, self._record_operations, self._open_rewritten

@@ -68,7 +68,11 @@ class Rewriting:
             return False
         try:
             self._rewrite = begin_rewrite(
-                self._directory, self._store, default_files(), defragments=defragments
+                self._directory,
+                self._store,
+                default_files(),
+                defragments=defragments,
+                quota_bytes=self._actor.context.config.quota_backend_bytes,
             )
         except FAILURES as error:
             self._failed(error)

@@ -45,7 +45,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.kv.quota import TAKES_SPACE
+from trouped.kv.quota import TAKES_SPACE, cost
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.rpcs import BY_OP, Access
@@ -203,7 +203,7 @@ class LocalDispatcher:
             answer.fail(CORRUPT)
             return
         if op in TAKES_SPACE:
-            if self._no_space and self._status.no_space:
+            if self._no_space and self._status.no_space and cost(op, request):
                 answer.fail(NO_SPACE)
                 return
             if self.quota.refuses(op, request, answer):

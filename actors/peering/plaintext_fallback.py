@@ -36,7 +36,8 @@ def is_marked(data_dir: Path, marker: Path = TLS_ONLY) -> bool:
 def mark(data_dir: Path, marker: Path = TLS_ONLY) -> None:
     """Create the marker file durably. Raises OSError."""
     path = data_dir / marker
-    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    if not path.exists():  # another user may own it
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
     directory = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(directory)

@@ -113,7 +113,7 @@ class DurableLog:
             self._write_back()
 
     def _write_back(self) -> None:
-        if names := self.wal.write_back_deleted():
+        if names := self.wal.write_back_deleted(with_directory=bool(self._shared.sole_voter)):
             self._actor.log.error(
                 "another program has deleted files of the Raft log; wrote them back", files=names
             )

@@ -217,12 +217,12 @@ class Snapshotter(Actor):
             self.metric(SnapshotterMetric.SCRUBBED_AT, self._scrub.passed_at)
 
     def on_stop(self) -> None:
-        """Save a deleted database, in case another actor has noticed that first."""
+        """Save what a deleted SQLite WAL holds, in case another actor has noticed that first."""
         self._check_names()
 
     def _check_names(self) -> None:
         if self._checkpointer is not None:
-            self._checkpointer.check_names(self.note_progress)
+            self._checkpointer.check_names()
 
     def _scrub_failed(self, problem: str) -> None:
         self.log.warning(

@@ -98,6 +98,7 @@ class Kind(Enum):
     REQUESTS_SLOW = "requests-slow", "observe/observing.md#why-was-a-request-slow", Role.SYMPTOM
     ENDPOINT_FAILS = "endpoint-fails", "operate/clients.md#troupectl", Role.IMPAIRMENT
     FLAGS_DIFFER = "flags-differ", "observe/diagnosis.md#flags-that-must-agree"
+    DATA_VOLATILE = "data-volatile", "operate/deployment.md#containers"
     NO_CHECKSUMS = "no-checksums", "operate/damaged-data.md#how-damage-is-found"
     RELEASES_DIFFER = "releases-differ", "operate/upgrade.md#upgrade"
     LEADER_CHANGES = "leader-changes", "observe/observing.md#the-status-page", Role.SYMPTOM

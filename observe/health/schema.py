@@ -158,6 +158,7 @@ class Disk(TypedDict):
     is_full: bool
     lacks_inodes: NotRequired[bool]
     lacks_checksums: NotRequired[bool]
+    volatility: NotRequired[str]
     is_log_blocked: bool
     available_bytes: int
     room_bytes: int

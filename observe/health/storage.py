@@ -56,6 +56,16 @@ def check(member: Member) -> Iterator[Finding]:
             remedy="Run `etcdctl defrag` there, which adds them to a database from before 0.5. "
             "They also need apsw's wheel from PyPI.",
         )
+    if disk and disk.get("volatility"):
+        yield Finding(
+            Kind.DATA_VOLATILE,
+            Severity.INFO,
+            member.name,
+            brief="volatile data",
+            effect=f"{member.name}'s data will not outlive it",
+            cause=disk["volatility"],
+            remedy="Save a backup, and restore it to a persistent volume.",
+        )
     if "space" in member.vitals:
         yield from _limits(member)
     if (backup := member.vitals.get("backup")) and member.is_settled:
@@ -203,7 +213,7 @@ def _backup(name: str, backup: Backup) -> Iterator[Finding]:
     elif lag >= allowed:
         cause = f"{name}'s backup was last up to date {seconds(lag)} ago"
         cause += f"; it waits for {backup['waiting_for']}" if backup.get("waiting_for") else ""
-        if backup.get("waiting_for", "").startswith(("peers", "a majority")):
+        if backup.get("waiting_for", "").startswith(("peers", "a majority", "a leader")):
             remedy = "Start the members that are down, and resolve any difference in their data."
         yield Finding(Kind.BACKUP_STALE, severity, name, "backup stale", effect, cause, remedy)
     elif age > 2 * backup["snapshot_interval_seconds"] + ABANDONED_SECONDS:

@@ -18,6 +18,8 @@ Rules:
    address, which DNS may give for a while. The member then waits up to UNHEARD_ELECTIONS.
 6. If DNS gives the previous addresses of all members, they are all silent although they all run.
    With host names, silence therefore counts only after NAME_CACHE_SECONDS.
+7. A peer whose port is open but silent is starting, for example verifying its data. The member
+   waits for it without a limit, since only an operator can know that the peer is lost.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ class Survey:
         self._survivor = survivor
         self._own = survivor.members.get(survivor.member_id, Member(survivor.member_id))
         self._is_left_on = is_left_on
-        self._began = now
+        self._began = self._waiting_since = now
         self._wait_seconds = SURVEY_ELECTIONS * election_seconds
         self._silence_seconds = self._wait_seconds + (NAME_CACHE_SECONDS if uses_dns else 0)
         self._unheard_seconds = UNHEARD_ELECTIONS * election_seconds
@@ -168,6 +170,16 @@ class Survey:
                 if url not in self._own.peer_urls and len(self.contacts) < CONTACTS_MAX:
                     self.contacts.setdefault(url, member.name)
 
+    def silent_urls(self) -> list[str]:
+        """Return the peer URLs of the voters that have not been accounted for."""
+        heard = {self._own.id, *self._reports, *self._emptied}
+        silent = [one for one in self._survivor.members.values() if one.id not in heard]
+        return [url for one in silent if not one.is_learner for url in one.peer_urls]
+
+    def peer_is_starting(self, now: float) -> None:
+        """Begin the waits again (rule 7)."""
+        self._waiting_since = now
+
     def decide(self, now: float, *, has_unheard_peer: bool = False) -> Verdict | None:
         """Return the verdict, or None while more reports may change it.
 
@@ -176,7 +188,7 @@ class Survey:
         voters = {one.id for one in self._survivor.members.values() if not one.is_learner}
         if objection := self._objection(voters):
             return Verdict(False, objection)
-        waited = now - self._began
+        waited = now - self._waiting_since
         # A peer that runs has usually just started, and its report is about to arrive.
         if self._running - self._reports.keys() and waited < 2 * self._wait_seconds:
             return None

@@ -44,10 +44,10 @@ def record_checkpoint(path: Path, index_in_file: int = 0, index_with_wal: int = 
 
 
 def recorded_checkpoint(directory: Path) -> CheckpointRecord | None:
-    """Return the record, unless it is missing or a copy. Raises OSError."""
+    """Return the record, unless it is missing, unreadable or a copy."""
     try:
         record = (directory / CHECKPOINT_RECORD).read_bytes()
-    except FileNotFoundError:
+    except OSError:
         return None
     if len(record) < _RECORD.size:
         return None

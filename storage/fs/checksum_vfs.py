@@ -46,6 +46,18 @@ def checksum(data: bytes) -> bytes:
     return _WORDS.pack(first, second)
 
 
+def has_right_checksum(page: bytes) -> bool:
+    """Return whether a page ends in its checksum. It keeps a connection, so do not fork."""
+    if not can_checksum():
+        return page.endswith(checksum(page[:-CHECKSUM_BYTES]))
+    return bool(_calculator().execute("SELECT verify_checksum(?)", (page,)).get)
+
+
+@cache
+def _calculator() -> apsw.Connection:
+    return apsw.Connection(":memory:")
+
+
 def wrong_checksums(data: bytes, page_bytes: int) -> list[int]:
     """Return the offsets of the whole pages in `data` whose checksum is wrong.
 

@@ -6,7 +6,6 @@ The open descriptor is then the only way to the data, so merely stopping would d
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -15,13 +14,15 @@ from trouped.storage.fs.files import Files
 _PIECE_BYTES: Final = 8 << 20
 
 
-def write_back(
-    descriptor: int,
-    path: Path,
-    directory_inode: int | None,
-    files: Files,
-    note_progress: Callable[[], None] = lambda: None,
-) -> None:
+def recreate_directory(directory: Path, files: Files) -> None:
+    """Durably create a directory and its parents, if they are missing. Raises OSError."""
+    if not files.exists(directory):
+        recreate_directory(directory.parent, files)
+        files.make_directory(directory)
+        files.sync_directory(directory.parent)
+
+
+def write_back(descriptor: int, path: Path, directory_inode: int | None, files: Files) -> None:
     """Durably copy an open file to the `path` that it had. Raises OSError.
 
     This replaces no file, and writes only to the directory that the file was in.
@@ -37,8 +38,7 @@ def write_back(
     try:
         for offset in range(0, files.size(descriptor), _PIECE_BYTES):
             files.pwrite(copy, [files.pread(descriptor, _PIECE_BYTES, offset)], offset)
-            files.fdatasync(copy)  # one sync of gigabytes would look like a hang
-            note_progress()
+        files.fdatasync(copy)
     finally:
         files.close(copy)
     files.rename(partial, path)

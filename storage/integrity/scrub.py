@@ -148,7 +148,7 @@ class Scrub:
         self._sums = None
 
     def _load(self) -> tuple[int, Position, int]:
-        with suppress(FileNotFoundError, ValueError):  # the file is not synced
+        with suppress(OSError, ValueError):  # the file is only a hint, and is not synced
             data = self._path.read_bytes()
             if crc32(data[_CRC_BYTES:]) == int.from_bytes(data[:_CRC_BYTES]):
                 stage, position, passed_at = msgpack.unpackb(data[_CRC_BYTES:])

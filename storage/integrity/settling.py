@@ -23,7 +23,7 @@ from trouped.kv.machine import Machine
 from trouped.raft.errors import CompactedError
 from trouped.raft.state import Entry
 from trouped.storage.archive.journal import JournaledStore
-from trouped.storage.db.checkpoint_record import CHECKPOINT_RECORD
+from trouped.storage.db.checkpoint_record import CHECKPOINT_RECORD, record_checkpoint
 from trouped.storage.db.checksum_markers import has_markers, mark_checksums
 from trouped.storage.db.database import (
     CURRENT,
@@ -94,6 +94,10 @@ class Settling:
 
     def verify_or_repair(self, wal_dir: Path) -> None:
         """Leave a database that is whole, and as new as the Raft log needs it if possible."""
+        self._settle(wal_dir)
+        record_checkpoint(self._directory / generation(self._directory))  # the doubt is settled
+
+    def _settle(self, wal_dir: Path) -> None:
         claimed = max(map(claimed_index, self._databases()), default=0)
         wal, member_id = self._open_log(wal_dir)
         with closing(wal):

@@ -8,6 +8,7 @@ from contextlib import closing
 from functools import partial
 from itertools import chain
 from pathlib import Path
+from typing import Final
 
 from trouped.storage.db.database import DamagedDatabaseError
 from trouped.storage.db.queries import Queries
@@ -16,6 +17,9 @@ from trouped.storage.integrity.cross_checks import check_all, check_revision
 from trouped.storage.integrity.pages import Pages
 from trouped.storage.integrity.sqlite_wal import applied_index, check_sqlite_wal, open_stopped
 from trouped.storage.maintenance.snapshot import watch_progress
+
+CACHE_KIB: Final = 64 << 10
+"""No actor runs meanwhile, so a member with the least memory has this much to spare."""
 
 
 def verify_database(
@@ -36,6 +40,7 @@ def verify_database(
         Pages(partial(os.pread, file.fileno()))
     opened = open_stopped(path, with_wal=with_wal, page_checksums=page_checksums)
     with closing(opened) as connection:
+        connection.pragma("cache_size", -CACHE_KIB)
         watch_progress(connection, note_progress)  # which also lets a signal end the wait
         queries, index = Queries(connection), applied_index(connection)
         if (answer := queries.execute("PRAGMA quick_check(1)").get) != "ok":

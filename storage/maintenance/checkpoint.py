@@ -9,7 +9,6 @@ may have skipped pages.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +25,6 @@ from trouped.storage.db.database import (
     sqlite_wal_bytes,
 )
 from trouped.storage.db.queries import Queries
-from trouped.storage.fs.deleted_files import write_back
 from trouped.storage.fs.failures import FailedSyncError, is_disk_full
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of, write_in_pieces
@@ -126,25 +124,18 @@ class Checkpointer:
             return Checkpoint(None, 0, self._bytes_left)
         return Checkpoint(index, term, 0)
 
-    def check_names(self, note_progress: Callable[[], None]) -> None:
+    def check_names(self) -> None:
         """Raise DatabaseError if another program has deleted or replaced a file of the database.
 
-        A deleted database file is first written back. The Raft log has whatever that copy lacks.
+        It first empties the SQLite WAL. The supervisor writes a deleted database file back.
         """
         lost = [path for path, inode in self._inodes.items() if self._files.inode(path) != inode]
         if not lost or (
             exists(self._directory) and generation(self._directory) != self._generation
         ):
             return
-        problem = f"{lost[0]} was deleted or replaced while the member was using it"
         self.run()
-        if self._path in lost:
-            try:
-                inode = self._inodes[self._directory]
-                write_back(self._descriptor, self._path, inode, self._files, note_progress)
-            except OSError as error:
-                raise DatabaseError(f"{problem}, and cannot be written back: {error}") from error
-        raise DatabaseError(f"{problem}. Its data has been saved: start the member again")
+        raise DatabaseError(f"{lost[0]} was deleted or replaced while the member was using it")
 
     def reopen(self) -> bool:
         """Reconnect if the database file has been replaced; return whether it has."""

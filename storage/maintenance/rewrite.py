@@ -56,6 +56,10 @@ Position = TypeVar("Position", bytes, int)
 FREE_BYTES_MIN: Final = 16 << 20
 FREE_PART_MIN: Final = 32
 """Free space below FREE_BYTES_MIN, or below one part in this many, is vacuumed in place."""
+CHECKSUM_ROW_BYTES: Final = 18
+ROW_BYTES_MIN: Final = 20
+"""What a row of the history takes beside its key and value."""
+QUOTA_SHARE: Final = 0.9
 FAILURES: Final = (*DISK_ERRORS, apsw.CantOpenError, apsw.CorruptError, DatabaseError, OSError)
 SLICE_SECONDS: Final = 0.005
 CHUNK_ROWS: Final = 256
@@ -94,12 +98,15 @@ _SCHEMA: Final = (
 
 
 def begin_rewrite(
-    directory: Path, store: SqliteStore, files: Files, *, defragments: bool
+    directory: Path, store: SqliteStore, files: Files, *, defragments: bool, quota_bytes: int
 ) -> Rewrite | None:
     """Begin a rewrite if one is worth its cost and the disk has room. Raises one of FAILURES.
 
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
     the free pages are too many to vacuum in place, or the file lacks page or row checksums.
+
+    Row checksums take space, so they are added only if the file does not grow, or stays well below
+    `quota_bytes`. That is -1 for no limit, and 0 if it is unknown.
     """
     if load_migration(store).is_loading:
         return None
@@ -109,17 +116,23 @@ def begin_rewrite(
     copies = 1 if defragments else 4
     if files.free_bytes(directory) < copies * in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
-    page_bytes = choose_page_bytes(sample_history(store), in_use, store.page_bytes)
+    sample = sample_history(store)
+    page_bytes = choose_page_bytes(sample, in_use, store.page_bytes)
+    row_bytes = sum(key + value for key, value, _ in sample) / max(1, len(sample)) + ROW_BYTES_MIN
+    grown = in_use * (1 + CHECKSUM_ROW_BYTES / row_bytes)
+    adds_checksums = quota_bytes < 0 or grown <= max(size, QUOTA_SHARE * quota_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
     lacks_checksums = store.execute("PRAGMA checksum_verification").get == "0"
-    lacks_checksums |= lacks_row_checksums(store.execute)
+    lacks_checksums |= adds_checksums and lacks_row_checksums(store.execute)
     if page_bytes == store.page_bytes and not (defragments and (frees_much or lacks_checksums)):
         return None
     applied_index: int = store.execute("SELECT applied_index FROM progress").get
     used = used_indexes(directory, files)  # readers tell database files apart by their index
     for index in range(applied_index, -1, -1):
         if index not in used:
-            return Rewrite(directory / snapshot_name(0, index), store, page_bytes, files)
+            return Rewrite(
+                directory / snapshot_name(0, index), store, page_bytes, files, adds_checksums
+            )
     return None
 
 
@@ -130,11 +143,14 @@ class Rewrite:
     then still the current database, unless `is_current` says otherwise.
     """
 
-    def __init__(self, path: Path, store: SqliteStore, page_bytes: int, files: Files) -> None:
+    def __init__(
+        self, path: Path, store: SqliteStore, page_bytes: int, files: Files, adds_checksums: bool
+    ) -> None:
         """Create the file `path` for a copy of `store`, which is the current database."""
         self._directory = directory = path.parent
         self._store = store
         self._files = files
+        self._adds_checksums = adds_checksums
         self._path = path
         self.page_bytes = page_bytes
         self._last_key: bytes | None = b""  # None once the key table has been copied
@@ -229,8 +245,11 @@ class Rewrite:
         self._copy.execute(_COPY_ROWS, (self._last_row, last))
         if has_table(self._store.execute, CHECKSUMS):
             self._copy.execute(_COPY_CHECKSUMS, (self._last_row, last))
-        older: list[Any] = self._copy.execute(_WITHOUT_CHECKSUM, (self._last_row, last)).fetchall()
-        write_checksums(self._copy.execute, older)
+        if self._adds_checksums:
+            older: list[Any] = self._copy.execute(
+                _WITHOUT_CHECKSUM, (self._last_row, last)
+            ).fetchall()
+            write_checksums(self._copy.execute, older)
         if last > self._newest_row_at_start:
             self._copy.execute(_UPDATE_KEYS, (max(self._last_row, self._newest_row_at_start), last))
         self._last_row = last
@@ -257,7 +276,7 @@ class Rewrite:
             copy.execute(sql)
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM source."{name}"')
-        if keeps_sums(self._store.execute):
+        if self._adds_checksums and keeps_sums(self._store.execute):
             copy.execute("UPDATE main.progress SET checksums_after = 0")
         copy.execute("COMMIT")
         copy.execute("DETACH source")

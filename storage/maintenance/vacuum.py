@@ -75,13 +75,13 @@ def sizes(directory: Path) -> tuple[int, int]:
     return max(size, (directory / generation(directory)).stat().st_size), in_use
 
 
-def _rewrite_if_useful(directory: Path) -> None:
+def _rewrite_if_useful(directory: Path, quota_bytes: int) -> None:
     files = default_files()
     store = SqliteStore(open_writer(directory))
     try:
         applied_index: int = store.execute("SELECT applied_index FROM progress").get
         purge(directory, applied_index, files, own=generation(directory), gradually=False)
-        rewrite = begin_rewrite(directory, store, files, defragments=True)
+        rewrite = begin_rewrite(directory, store, files, defragments=True, quota_bytes=quota_bytes)
         if rewrite is None:
             return
         with closing(rewrite):
@@ -92,12 +92,12 @@ def _rewrite_if_useful(directory: Path) -> None:
     purge(directory, applied_index, files, own=generation(directory), gradually=False)
 
 
-def vacuum_all(directory: Path) -> None:
+def vacuum_all(directory: Path, quota_bytes: int) -> None:
     """Fully defragment a database that no process has open.
 
     Killing the process midway loses no data. Raises DatabaseError, OSError or one of FAILURES.
     """
-    _rewrite_if_useful(directory)
+    _rewrite_if_useful(directory, quota_bytes)
     store = SqliteStore(open_writer(directory))
     try:
         while not vacuum_slice(store):

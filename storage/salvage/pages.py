@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from trouped.storage.db.database import PAGE_BYTES
-from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, checksum
+from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, checksum, has_right_checksum
 from trouped.storage.salvage.scratch import Meter
 from trouped.storage.salvage.sources import SourceFile
 
@@ -55,7 +55,7 @@ class Pages(NamedTuple):
         if number in self.frames:
             return self.wal.read(size - reserved, self.frames[number]), True
         page = self.file.read(size, (number - 1) * size) if number else b""
-        is_intact = len(page) == size and (not self.has_checksums or _passes(page))
+        is_intact = len(page) == size and (not self.has_checksums or has_right_checksum(page))
         return page.ljust(size, b"\0")[: size - reserved], is_intact
 
     def is_free(self, number: int) -> bool:
@@ -66,22 +66,18 @@ class Pages(NamedTuple):
         return is_intact and position > 0 and page[(position - 1) * _MAP_ENTRY_BYTES] == _FREE
 
 
-def _passes(page: bytes) -> bool:
-    return page.endswith(checksum(page[:-CHECKSUM_BYTES]))
-
-
 def find_layout(file: SourceFile, wal: SourceFile) -> Layout:
     """Return the layout that the pages themselves show, because the header may be damaged."""
     step = max(1, file.size // _SAMPLE_BYTES // _SAMPLES) * _SAMPLE_BYTES
     data = b"".join(file.read(_SAMPLE_BYTES, step * each) for each in range(_SAMPLES))
     magic, stated_size, reserved = _HEADER.unpack_from(data.ljust(_HEADER.size))
     is_plausible = magic == MAGIC and stated_size in _PAGE_SIZES and reserved in (0, CHECKSUM_BYTES)
-    if is_plausible and len(data) >= stated_size and _passes(data[:stated_size]):
+    if is_plausible and len(data) >= stated_size and has_right_checksum(data[:stated_size]):
         return Layout(stated_size, CHECKSUM_BYTES)
     passed, leaves = {}, {}
     for size in _PAGE_SIZES:
         pages = [data[at : at + size] for at in range(0, len(data) - size + 1, size)]
-        passed[size] = sum(any(page) and _passes(page) for page in pages)
+        passed[size] = sum(any(page) and has_right_checksum(page) for page in pages)
         leaves[size] = sum(page.startswith(_LEAF_STARTS) for page in pages)
     if any(passed.values()):
         return Layout(max(passed, key=passed.__getitem__), CHECKSUM_BYTES)

@@ -12,6 +12,7 @@ One thread uses a Wal. Only prepare_slice() may be called from another.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -19,7 +20,7 @@ from pathlib import Path
 from trouped.environment import env
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.fs.deleted_files import write_back
+from trouped.storage.fs.deleted_files import recreate_directory, write_back
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
@@ -426,15 +427,20 @@ class Wal:
         segment = self._segments[turn % len(self._segments)]
         return self.files.inode(segment.path) == self.files.inode(segment.descriptor)
 
-    def write_back_deleted(self) -> list[str]:
+    def write_back_deleted(self, *, with_directory: bool) -> list[str]:
         """Write the segments that have been deleted again; return their names.
 
-        Raises WalDiskError if that fails, or if other files have taken their place.
+        Raises WalDiskError if that fails, if other files have taken their place, or if they have
+        merely been moved with their directory.
         """
         self.sync()
         lost = [one for turn, one in enumerate(self._segments) if not self.is_named(turn)]
         for segment in lost:
             try:
+                is_deleted = not os.fstat(segment.descriptor).st_nlink
+                if with_directory and is_deleted and not self.files.exists(self._directory):
+                    recreate_directory(self._directory, self.files)
+                    self._directory_inode = self.files.inode(self._directory)
                 write_back(segment.descriptor, segment.path, self._directory_inode, self.files)
                 deleted, segment.descriptor = segment.descriptor, self.files.open(segment.path)
             except OSError as error:

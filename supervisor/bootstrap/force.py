@@ -27,6 +27,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.remembered_flags import FORCE_WAS_SET
 from trouped.transport.peers.address import is_numeric, split_urls
 from trouped.transport.peers.membership.join_channel import JoinChannel
+from trouped.transport.peers.membership.silent_port import is_silent
 
 
 def force_if_needed(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> bool:
@@ -120,4 +121,8 @@ def _survey(
             channel.listen(ROUND_SECONDS)
             is_unheard = expects_answers and channel.has_unheard_peer
             verdict = survey.decide(env.monotonic(), has_unheard_peer=is_unheard)
+            urls = survey.silent_urls() if verdict and verdict.forces and expects_answers else ()
+            if starting := next(filter(is_silent, urls), ""):
+                survey.peer_is_starting(env.monotonic())
+                verdict, reason = None, f"{starting} is starting or frozen; stop it if it is lost"
     return verdict

@@ -20,6 +20,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final, Self
 
+from trouped.base.image import TEMPORARY_DATA
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.ports import free_port
@@ -138,7 +139,7 @@ class LocalMember(Running):
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
-                env=environ | self.environ,
+                env=environ | {TEMPORARY_DATA: "true"} | self.environ,
                 preexec_fn=partial(die_with, os.getpid()) if self.dies_with_parent else None,
             )
         return self.process

@@ -1,4 +1,4 @@
-"""The settings of a member in a container, and checks of its memory and of etcd's variables."""
+"""The settings of a member in a container, and checks of its memory, volume and variables."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.policy.memory import needed_bytes
 from trouped.supervisor.config.config import Config
+from trouped.supervisor.volumes import volatility
 
 PAGE_PORT: Final = "TROUPED_PAGE_PORT"
 """The environment variable that names the host's port for the status page."""
@@ -66,3 +67,10 @@ def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) ->
             memory=units.size(memory_bytes),
             advice=f"raise the memory limit to at least {units.size(needed)}{fewer}",
         )
+
+
+def warn_if_volatile(config: Config, sink: LogSink) -> None:
+    """Log a warning if the data directory or the Raft log will not outlive the member."""
+    if reason := volatility(config.data_dir, config.wal_dir):
+        advice = "mount a persistent volume there, or choose another --data-dir"
+        sink.log("warn", "the data will not outlive this member", reason=reason, advice=advice)

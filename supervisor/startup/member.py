@@ -80,10 +80,10 @@ def serve(
     data_dir = Path(config.data_dir).absolute()
     page = _describe(config, specs, bound, run_dir)
     sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
-    if not initialized and (threshold := config.bootstrap_defrag_threshold_megabytes):
+    if not initialized and config.bootstrap_defrag_threshold_megabytes:
         from trouped.supervisor.startup.defrag import defragment_at_start
 
-        defragment_at_start(config.member_dir / "db", threshold, sink)  # as etcd, logs a skip
+        defragment_at_start(config, sink)  # as etcd, logs a skip
     _log_page(config, sink, page)
     environment = SupervisorEnvironment(
         run_dir=run_dir,

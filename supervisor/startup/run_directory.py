@@ -6,7 +6,6 @@ The directory is private and unique, has a short path, and is removed when the m
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import json
 import os
@@ -130,14 +129,9 @@ def _write_pointer(directory: Path, config: Config) -> None:
     try:
         partial.write_text(f"{directory}\n")
         partial.replace(pointer)
-    except OSError as error:
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            with suppress(OSError):
-                partial.unlink()
-            return  # a full disk is not fatal; the run directory also records its data directory
-        remove_run_directory(directory)
-        reason = os.strerror(error.errno or errno.EIO)
-        raise StartError(f"cannot write {pointer}: {reason.lower()}") from None
+    except OSError:  # it is only a hint, since the run directory also records its data directory
+        with suppress(OSError):
+            partial.unlink()
 
 
 def remove_run_directory(directory: Path) -> None:

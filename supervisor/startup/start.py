@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.api.auth.root_password import read_root_password
+from trouped.base.image import IN_CONTAINER
 from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.base.wait_log import WaitLog
@@ -33,6 +34,7 @@ from trouped.supervisor.startup.container import (
     refuse_root_password,
     warn_if_memory_is_short,
     warn_if_unreachable,
+    warn_if_volatile,
 )
 from trouped.supervisor.startup.data_check import check_database
 from trouped.supervisor.startup.data_directory import (
@@ -45,6 +47,8 @@ from trouped.supervisor.startup.data_directory import (
     repair_after_failed_sync,
     wait_for_lock,
 )
+from trouped.supervisor.startup.file_access import check_access, start_error
+from trouped.supervisor.startup.image_data import on_mounted_volume
 from trouped.supervisor.startup.inodes import check_inodes
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.quarantine import (
@@ -81,13 +85,22 @@ def run(settings: FlagValues) -> int:
     except StartError as error:
         return refused(ConfigError(str(error)))
     try:
-        return start(config, sink)
+        return _start_or_name_the_file(config, sink)
     except ConfigError as error:
         _log_error(sink, error)
         return error.exit_code
     except StartError as error:
         _log_error(sink, ConfigError(str(error), level="fatal", msg=error.msg), error.advice)
         return 1
+
+
+def _start_or_name_the_file(config: Config, sink: LogSink) -> int:
+    try:
+        return start(config, sink)
+    except OSError as error:
+        if error.filename is None:
+            raise
+        raise start_error(error) from error
 
 
 def refused(error: ConfigError) -> int:
@@ -119,6 +132,8 @@ def start(config: Config, sink: LogSink) -> int:
     published_page_port(os.environ)  # refuses a bad value before anything is created
     warn_if_unreachable(config, os.environ, sink)
     warn_if_memory_is_short(config, usable_memory_bytes(), sink)
+    if os.environ.get(IN_CONTAINER):
+        config = on_mounted_volume(config, sink)
     config = _checked(config, sink)
     audit = _open_audit_log(config)
     raise_descriptor_limit()
@@ -126,6 +141,8 @@ def start(config: Config, sink: LogSink) -> int:
     # lock.
     bound = _bind(config, *CLIENT_PURPOSES, "peer")
     lock_fd = _lock(config, sink)
+    check_access(config.member_dir, config.wal_directory, sink)
+    warn_if_volatile(config, sink)
     has_lifted = lift_if_whole(config, sink)
     if is_replaced := is_quarantined(config):
         config = _replace(config, sink, bound)
@@ -286,7 +303,6 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     The steps are --force-new-cluster, defragmentation and the initial corruption check. Returns
     whether a new cluster was forced.
     """
-    database = config.member_dir / "db"
     is_forced = False
     if config.force_new_cluster:
         from trouped.supervisor.bootstrap.force import force_if_needed
@@ -295,7 +311,7 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     if config.bootstrap_defrag_threshold_megabytes:
         from trouped.supervisor.startup.defrag import defragment_at_start
 
-        defragment_at_start(database, config.bootstrap_defrag_threshold_megabytes, sink)
+        defragment_at_start(config, sink)
     if config.feature_gates["InitialCorruptCheck"]:
         from trouped.supervisor.bootstrap.corruption_check import check_with_peers
 

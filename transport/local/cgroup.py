@@ -156,8 +156,8 @@ def _directories(root: Path, membership: str, controller: str) -> Iterator[Path]
             continue
         if path is None:
             continue
-        top = PurePosixPath(_unescaped(fields[3]))
-        directory = root / _unescaped(fields[4]).lstrip("/")
+        top = PurePosixPath(unescaped(fields[3]))
+        directory = root / unescaped(fields[4]).lstrip("/")
         yield directory
         # Without a cgroup namespace the path is the host's, and the mount may expose only a
         # subtree.
@@ -175,7 +175,7 @@ def _paths(membership: str) -> Iterator[tuple[str, PurePosixPath]]:
             yield controller, PurePosixPath(path)
 
 
-def _unescaped(path: str) -> str:
+def unescaped(path: str) -> str:
     r"""Decode the octal escapes in a mountinfo path, such as \040 for a space."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), path)
 

@@ -148,6 +148,9 @@ def test_history_makes_way_when_other_files_fill_the_volume(tmp_path, flags):
         fill(member.data_dir.with_name("filler"))
         if not flags:
             overwrite_until_refused([client])
+            assert client.answer(
+                pb.TxnRequest(success=[{"request_delete_range": {"key": b"x"}}])
+            ).ok
             run_documented_recovery(member)
 
         check_writable(cluster, 5)

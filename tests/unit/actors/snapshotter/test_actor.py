@@ -225,7 +225,9 @@ def test_a_replaced_database_is_kept_while_a_snapshot_is_made_of_it(sides: dict[
     directory = leader.database.directory
     leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
     leader.tick()
-    with closing(Rewrite(directory / "db.0-1", leader.database.store, 4096, FILES)) as rewrite:
+    with closing(
+        Rewrite(directory / "db.0-1", leader.database.store, 4096, FILES, True)
+    ) as rewrite:
         while not rewrite.step():
             pass
 
@@ -322,12 +324,10 @@ def test_checkpoints_do_not_wait_for_a_transfer(
     assert leader.metric(SnapshotterMetric.CHECKPOINTS) == before + 1
 
 
-def test_a_deleted_database_is_saved_when_the_member_stops(sides, tmp_path: Path) -> None:
+def test_a_deleted_database_is_noticed_when_the_member_stops(sides, tmp_path: Path) -> None:
     transfer(sides)
     path = tmp_path / "a/member/db/db.0-0"
     path.unlink()
 
-    with pytest.raises(DatabaseError, match="has been saved"):
+    with pytest.raises(DatabaseError, match="was deleted"):
         sides[LEADER].actor.on_stop()
-
-    assert path.exists()

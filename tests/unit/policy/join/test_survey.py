@@ -154,6 +154,15 @@ def test_a_peer_that_has_just_started_is_awaited() -> None:
     assert (forces(own), forces(own, 2 * END)) == (None, True)
 
 
+def test_a_starting_peer_begins_the_wait_again() -> None:
+    own = survey()
+    assert len(own.silent_urls()) == 2
+
+    own.peer_is_starting(1000)
+
+    assert (own.decide(1000 + END - 0.1), own.decide(1000 + END).forces) == (None, True)
+
+
 def test_a_peer_whose_answers_do_not_arrive_is_awaited_longer() -> None:
     own = survey()
 

@@ -69,7 +69,7 @@ def backup(directory: Path) -> None:
 def rewrite(directory: Path) -> None:
     with (
         closing(SqliteDriver(directory)) as driver,
-        closing(Rewrite(directory / "db.0-1", driver.store, 2048, FILES)) as copy,
+        closing(Rewrite(directory / "db.0-1", driver.store, 2048, FILES, True)) as copy,
     ):
         while not copy.step():
             pass
@@ -106,7 +106,7 @@ def test_defragmenting_protects_an_old_database(
         old.setattr(database, "CHECKSUM_BYTES", 0)
         old.setattr(database, "zero_tail_index", lambda _: "")
         directory = fill(tmp_path / "db")
-    for step in (read, scrub, snapshot, vacuum_all, read):
+    for step in (read, scrub, snapshot, lambda one: vacuum_all(one, -1), read):
         step(directory)
 
     damage(directory / generation(directory), text)

@@ -36,6 +36,16 @@ def files(tmp_path: Path) -> MemberFiles:
     return files
 
 
+def test_a_verification_is_remembered_at_once(files: MemberFiles, tmp_path: Path) -> None:
+    directory = files.copy(tmp_path / "copy") / "member/db"
+    files.stop()
+    assert find_doubt(directory)
+
+    start(directory)
+
+    assert not find_doubt(directory)
+
+
 def leave_older_file(files: MemberFiles, meanwhile=lambda: None):
     """Kill the member, and put an older database file under its WAL. Return the right content."""
     directory = files.data_dir / "member/db"

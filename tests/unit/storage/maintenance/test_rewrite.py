@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import apsw
@@ -23,7 +24,8 @@ from trouped.kv.migration.state import MigrationState, Phase, encode_state
 from trouped.kv.store import Lease
 from trouped.kv.v2.node import Node
 from trouped.storage.db import page_size
-from trouped.storage.db.database import generation, open_reader
+from trouped.storage.db.database import generation, open_or_create, open_reader
+from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import FAULT_VARIABLE, OsFiles
 from trouped.storage.maintenance import rewrite
 from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
@@ -64,7 +66,7 @@ def driver(tmp_path: Path) -> Iterator[Filled]:
 
 
 def begin(driver: Filled) -> Rewrite:
-    begun = begin_rewrite(driver.directory, driver.store, FILES, defragments=True)
+    begun = begin_rewrite(driver.directory, driver.store, FILES, defragments=True, quota_bytes=-1)
     assert begun is not None
     return begun
 
@@ -116,12 +118,28 @@ def test_a_rewrite_ends_although_more_is_written_than_a_slice_copies(driver: Fil
     pytest.fail("the rewrite has not caught up")
 
 
+def attempt(driver: Filled, *, defragments: bool = True, quota_bytes: int = -1) -> Rewrite | None:
+    options = {"defragments": defragments, "quota_bytes": quota_bytes}
+    return begin_rewrite(driver.directory, driver.store, FILES, **options)
+
+
+def test_row_checksums_are_added_only_well_below_the_quota(tmp_path: Path) -> None:
+    old = SimpleNamespace(directory=tmp_path, store=SqliteStore(open_or_create(tmp_path)))
+    with closing(old.store):
+        old.store.execute("INSERT INTO history VALUES (1, x'00', 0, 1, 1, 0, x'00')")
+        old.store.execute("UPDATE progress SET checksums_after = 1")
+        size, _ = old.store.sizes()
+
+        assert attempt(old, quota_bytes=size * 6 // 5) is attempt(old, quota_bytes=0) is None
+        attempt(old, quota_bytes=3 * size).close()
+
+
 def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=False) is None
+    assert attempt(driver, defragments=False) is None
 
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: driver.store.sizes()[1])
 
-    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=True) is None
+    assert attempt(driver, defragments=True) is None
     assert databases(driver.directory) == ["db.0-0"]
 
 
@@ -132,12 +150,12 @@ def test_a_change_of_page_size_leaves_room_for_both_files_to_double(
     monkeypatch.setattr(type(driver.store), "sizes", lambda _: (64 << 20, 64 << 20))
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 240 << 20)  # of a 384 MiB volume
 
-    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=False) is None
+    assert attempt(driver, defragments=False) is None
 
 
 def test_no_rewrite_begins_while_a_migration_may_discard_its_copy(driver: Filled) -> None:
     driver.store.save_migration(encode_state(MigrationState(Phase.COPYING)))
-    assert begin_rewrite(driver.directory, driver.store, FILES, defragments=True) is None
+    assert attempt(driver, defragments=True) is None
 
     driver.store.save_migration(encode_state(MigrationState(Phase.FOLLOWING)))
     begin(driver).close()
@@ -186,7 +204,7 @@ def test_offline_defragmentation_leaves_only_the_new_file(tmp_path: Path) -> Non
     before, size = contents(directory / "db.0-0"), (directory / "db.0-0").stat().st_size
     (directory / "db.0-1").write_bytes(b"left by an interrupted rewrite")
 
-    vacuum_all(directory)
+    vacuum_all(directory, -1)
 
     (name,) = databases(directory)
     assert name == generation(directory)
@@ -201,7 +219,7 @@ def test_after_a_power_loss_current_names_a_complete_file(tmp_path: Path) -> Non
     expected = contents(root / "db" / "db.0-0")
     base = {f"db/{path.name}": path.read_bytes() for path in (root / "db").iterdir()}
     with recording(tmp_path / "journal"):
-        vacuum_all(root / "db")
+        vacuum_all(root / "db", -1)
     disk = Disk(read_journal(tmp_path / "journal" / JOURNAL_NAME), root, base)
 
     names = set()
@@ -235,7 +253,7 @@ def test_leases_and_v2_nodes_are_copied_in_steps_while_they_change(tmp_path: Pat
     with closing(filled(tmp_path)) as driver:
         store, steps = driver.store, 0
         change(500)
-        with closing(Rewrite(driver.directory / "db.0-1", store, 2048, FILES)) as copy:
+        with closing(Rewrite(driver.directory / "db.0-1", store, 2048, FILES, True)) as copy:
             while not copy.step():
                 change(20)
                 steps += 1

@@ -1,0 +1,89 @@
+"""Where a member in the image keeps its data, and which unusable files keep it from starting."""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from trouped.base.image import IN_CONTAINER
+from trouped.base.start_error import StartError
+from trouped.supervisor import volumes
+from trouped.supervisor.config.load import parse
+from trouped.supervisor.startup.file_access import check_access
+from trouped.supervisor.startup.image_data import on_mounted_volume
+
+SINK = SimpleNamespace(log=lambda *_, **__: None)
+
+
+@pytest.fixture
+def mount(tmp_path, monkeypatch):
+    monkeypatch.setattr(volumes, "MOUNTS", table := tmp_path / "mountinfo")
+    monkeypatch.chdir(tmp_path)
+
+    def mount(point, source="/", kind="ext4"):
+        root = "1 0 0:1 / / rw - overlay overlay rw"
+        table.write_text(f"{root}\n2 1 0:2 {source} {tmp_path}/{point} rw - {kind} none rw\n")
+
+    return mount
+
+
+@pytest.mark.parametrize(
+    ("point", "flags", "expected"),
+    [
+        ("var/lib/etcd", [], "var/lib/etcd/default.etcd"),
+        ("var/lib/etcd", ["--data-dir=own"], "var/lib/etcd/own"),
+        ("bitnami", [], "bitnami/etcd/data"),
+        ("bitnami/etcd", ["--data-dir=own"], "own"),
+        ("etcd-data", [], "default.etcd"),
+    ],
+)
+def test_new_data_goes_to_the_other_images_volume(tmp_path, mount, point, flags, expected):
+    mount(point)
+    config = parse(flags, {})
+    assert tmp_path / on_mounted_volume(config, SINK, tmp_path).data_dir == tmp_path / expected
+
+    config.member_dir.mkdir(parents=True)
+    assert on_mounted_volume(config, SINK, tmp_path) is config, "existing data stays"
+
+
+@pytest.mark.parametrize("place", ["var/lib/etcd/other.etcd", "bitnami/etcd/data", "etcd-data"])
+def test_a_member_does_not_start_empty_beside_etcds_data(tmp_path, mount, place):
+    mount(place)
+    (tmp_path / place / "member/snap/db").mkdir(parents=True)
+
+    with pytest.raises(StartError, match="is etcd's"):
+        on_mounted_volume(parse([], {}), SINK, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("mounted", "reason"),
+    [
+        (("data", "/", "tmpfs"), "in memory"),
+        (("data", f"/docker/volumes/{'a' * 64}/_data"), "anonymous volume"),
+        (("data", "/pods/1/volumes/kubernetes.io~empty-dir/data"), "emptyDir"),
+        (("other",), "on no volume"),
+    ],
+)
+def test_data_that_will_not_last_is_recognised(mount, monkeypatch, mounted, reason):
+    monkeypatch.setenv(IN_CONTAINER, "true")
+    mount("data", "/docker/volumes/named/_data")
+    assert not volumes.volatility("data/m1", "")
+
+    mount(*mounted)
+    assert reason in volumes.volatility("data/m1", "")
+
+
+def test_only_unusable_data_stops_a_start(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: path.is_dir())  # even for root
+    (tmp_path / "db").mkdir()
+    for name in ("db/checkpointed", "scrub", "notes"):
+        (tmp_path / name).write_text("x")
+    check_access(tmp_path, tmp_path / "wal", SINK)
+    assert {path.name for path in tmp_path.rglob("*")} == {"db", "notes"}
+
+    (tmp_path / "db/db.0-0").write_text("x")
+    with pytest.raises(StartError, match=r"db\.0-0: permission denied") as refusal:
+        check_access(tmp_path, tmp_path / "wal", SINK)
+    assert "chown" in refusal.value.advice
