@@ -38,6 +38,7 @@ UNLOADED_BYTES: Final = 16 << 10
 """With less than this in flight, a long round trip is not this member's own doing."""
 TRIAL_SAMPLES: Final = 4
 """A larger window takes a ping to reach the sender, and a few round trips to show in the rate."""
+DRAINING_SAMPLES: Final = 2
 TRIAL_PAUSE_SECONDS: Final = 20.0
 """After a trial has found the link full, the next waits this long, or for another round trip."""
 CHANGE_FACTOR: Final = 1.3
@@ -84,6 +85,7 @@ class LinkEstimate:
         self._delivered_at = -inf
         self._trial = _Trial(-inf, 0.0, 0.0, 0.0)
         self._trial_samples_left = 0
+        self._draining_samples_left = 0  # until the pings no longer show the last trial's queue
 
     def connected(self, round_trip_seconds: float) -> None:
         """Record the round trip of a TCP handshake, while no ping gets through."""
@@ -109,6 +111,8 @@ class LinkEstimate:
             self._delivered_bytes, self._delivered_at = total_bytes, now
             if self._trial_samples_left:
                 self._judge_trial()
+            elif self._draining_samples_left:
+                self._draining_samples_left -= 1
             else:
                 self._consider_trial(now)
 
@@ -121,7 +125,7 @@ class LinkEstimate:
         is_due = is_news or now > last.began_at + TRIAL_PAUSE_SECONDS
         if is_pinned and is_due and least < ROUND_TRIP_SECONDS_MAX:
             self._trial = _Trial(now, least, max(rate, window / least), max(window, in_flight))
-            self._trial_samples_left = TRIAL_SAMPLES
+            self._trial_samples_left, self._draining_samples_left = TRIAL_SAMPLES, DRAINING_SAMPLES
 
     def _judge_trial(self) -> None:
         trial = self._trial

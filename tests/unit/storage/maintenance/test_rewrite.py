@@ -127,7 +127,7 @@ def test_row_checksums_are_added_only_well_below_the_quota(tmp_path: Path) -> No
     old = SimpleNamespace(directory=tmp_path, store=SqliteStore(open_or_create(tmp_path)))
     with closing(old.store):
         old.store.execute("INSERT INTO history VALUES (1, x'00', 0, 1, 1, 0, x'00')")
-        old.store.execute("UPDATE progress SET checksums_after = 1")
+        old.store.execute("UPDATE progress SET checksums_after = 1, applied_index = 5")
         size, _ = old.store.sizes()
 
         assert attempt(old, quota_bytes=size * 6 // 5) is attempt(old, quota_bytes=0) is None
