@@ -38,9 +38,7 @@ UNLOADED_BYTES: Final = 16 << 10
 """With less than this in flight, a long round trip is not this member's own doing."""
 TRIAL_SAMPLES: Final = 4
 """A larger window takes a ping to reach the sender, and a few round trips to show in the rate."""
-DRAINING_SAMPLES: Final = 2
-TRIAL_PAUSE_SECONDS: Final = 20.0
-"""After a trial has found the link full, the next waits this long, or for another round trip."""
+TRIAL_PAUSE_SECONDS: Final = 6.0
 CHANGE_FACTOR: Final = 1.3
 """A smaller change of a rate or a round trip may be noise."""
 WINDOW_BYTES_MIN: Final = 128 << 10
@@ -64,9 +62,7 @@ def network_seconds(round_trips: Mapping[int, float], leader: int) -> float:
 class _Trial(NamedTuple):
     """The state of a link just before its window was doubled."""
 
-    began_at: float
     round_trip_seconds: float
-    bytes_per_second: float
     window_bytes: float
 
 
@@ -83,9 +79,9 @@ class LinkEstimate:
         self._rates: deque[float] = deque(maxlen=RECENT_RATES)
         self._delivered_bytes = 0
         self._delivered_at = -inf
-        self._trial = _Trial(-inf, 0.0, 0.0, 0.0)
+        self._trial = _Trial(0.0, 0.0)
         self._trial_samples_left = 0
-        self._draining_samples_left = 0  # until the pings no longer show the last trial's queue
+        self._next_trial_at = -inf
 
     def connected(self, round_trip_seconds: float) -> None:
         """Record the round trip of a TCP handshake, while no ping gets through."""
@@ -111,28 +107,24 @@ class LinkEstimate:
             self._delivered_bytes, self._delivered_at = total_bytes, now
             if self._trial_samples_left:
                 self._judge_trial()
-            elif self._draining_samples_left:
-                self._draining_samples_left -= 1
-            else:
-                self._consider_trial(now)
+                self._next_trial_at = now + TRIAL_PAUSE_SECONDS
+            elif now >= self._next_trial_at:
+                self._consider_trial()
 
-    def _consider_trial(self, now: float) -> None:
-        last, rate = self._trial, self._rates[-1]
+    def _consider_trial(self) -> None:
         least = min(list(self._round_trips)[-2:], default=0.0)  # older ones may predate the change
-        window, in_flight = self.window_bytes, least * rate
+        window, in_flight = self.window_bytes, least * self._rates[-1]
         is_pinned = CHANGE_FACTOR * least > self._window_seconds and 2 * in_flight > window > 0
-        is_news = least > CHANGE_FACTOR * last.round_trip_seconds
-        is_due = is_news or now > last.began_at + TRIAL_PAUSE_SECONDS
-        if is_pinned and is_due and least < ROUND_TRIP_SECONDS_MAX:
-            self._trial = _Trial(now, least, max(rate, window / least), max(window, in_flight))
-            self._trial_samples_left, self._draining_samples_left = TRIAL_SAMPLES, DRAINING_SAMPLES
+        if is_pinned and least < ROUND_TRIP_SECONDS_MAX:
+            self._trial = _Trial(least, max(window, in_flight))
+            self._trial_samples_left = TRIAL_SAMPLES
 
     def _judge_trial(self) -> None:
         trial = self._trial
         self._trial_samples_left -= 1
         if self._round_trips[-1] > CHANGE_FACTOR**2 * trial.round_trip_seconds:
             self._trial_samples_left = 0
-        elif self._rates[-1] > CHANGE_FACTOR * trial.bytes_per_second:
+        elif self._rates[-1] * trial.round_trip_seconds > CHANGE_FACTOR * trial.window_bytes:
             self._trial_samples_left = 0
             self._unloaded_seconds = trial.round_trip_seconds
             self._round_trips = deque([self._round_trips[-1]], RECENT_ROUND_TRIPS)

@@ -93,6 +93,8 @@ class _Quiet(Scenario):
 class StalledActors(_Quiet):
     """A leader whose actors hang hands over once, says why, and its successor expires leases."""
 
+    flags = _Quiet.flags | {"experimental-direct-peer-links": "true"}  # or Raft would stall too
+
     async def disturb(self) -> None:
         cluster, until = self.cluster, self.world.until
         for lease, (actors, reason) in enumerate(STALLS.items(), 1):

@@ -27,7 +27,7 @@ def test_the_window_fills_a_link_but_not_its_queue(round_trip, bytes_per_second,
         estimate.answered(round_trip + max(0.0, queued))
         assert ping < 10 or rate == bytes_per_second or window == WINDOW_BYTES_MAX
         longer += queued > cycle + 0.21
-    assert longer <= 6, "only trials lengthen the queue"
+    assert longer <= 16, "only trials lengthen the queue"
 
 
 def test_a_restarted_counter_or_an_idle_link_leaves_the_smallest_window() -> None:
@@ -71,7 +71,7 @@ def test_a_request_travels_to_the_leader_and_a_quorum(round_trips, leader, secon
 def test_the_window_grows_after_a_route_has_become_longer_under_load(message_bytes) -> None:
     estimate, total = LinkEstimate(), 1
     estimate.answered(0.001)
-    for ping in range(50):
+    for ping in range(60):
         round_trip, bytes_per_second = (0.001, 5e5) if ping < 30 else (0.4, 1e7)
         in_flight = -(-estimate.window_bytes // message_bytes) * message_bytes
         rate = min(bytes_per_second, in_flight / round_trip)
