@@ -13,7 +13,7 @@ from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from trouped.actors.metrics.backup import lag_seconds
+from trouped.actors.metrics.backup_lag import lag_seconds
 from trouped.actors.metrics.layout import (
     ApplierMetric,
     ArchiverMetric,

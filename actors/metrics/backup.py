@@ -6,25 +6,10 @@ from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from trouped.actors.metrics.backup_lag import lag_seconds
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.actors.shared.raft_state import RaftState
-from trouped.environment import env
 from trouped.transport.shm.table import Cell, SharedTable
-
-
-def lag_seconds(shm: SharedTable) -> float | None:
-    """Return the time since the backup was last up to date, or None while another member leads.
-
-    Without a leader, any member may have the only copy of a write. The lag is computed by its
-    reader, so that it grows if the archiver hangs.
-    """
-    raft, complete_ms = (
-        RaftState(shm),
-        shm.get("archiver", Cell.METRICS + ArchiverMetric.COMPLETE_MS),
-    )
-    if not complete_ms or raft.leader not in (0, raft.member_id):
-        return None
-    return max(0.0, env.time() - complete_ms / 1000)
 
 
 def backup_families(shm: SharedTable) -> Iterator[Metric]:

@@ -27,6 +27,7 @@ from trouped.actors.json_form import requests_in, to_json
 from trouped.actors.messages import Propose
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
+from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.wire import RETIRED, kind
@@ -564,6 +565,9 @@ class IsolatedActor(Running):
         if name == self.name or name not in self.shm.names:
             self.neighbours.player(name)  # raises
         self.shm.set(name, cell_of(word), value)
+        if name == "raft-node" and cell_of(word) in (RaftState.is_leader.cell, RaftState.term.cell):
+            raft = RaftState(self.shm)  # a real raft node keeps the three in step
+            self.shm.set(name, RaftState.led_term.cell, raft.term if raft.is_leader else 0)
 
     def metric(self, word: Slot | int) -> int:
         """Return one of the values or counters that the actor publishes in shared memory."""

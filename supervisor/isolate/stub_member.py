@@ -97,7 +97,7 @@ class StubMember:
             return
         self._identify()
         raft.term = self._term() + 1
-        raft.leader, raft.is_leader = raft.member_id, True
+        raft.leader, raft.is_leader, raft.led_term = raft.member_id, True, raft.term
         if actor.name == "archiver":  # it waits for a gateway, and for its peers' confirmation
             opening = {"session": raft.term, "requests": [{"open_session": [raft.member_id, 0]}]}
             self.submit(read_bytes({"batch": opening}))

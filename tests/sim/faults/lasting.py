@@ -9,7 +9,7 @@ from tests.sim.client import Client, prefix
 from tests.sim.cluster import Cluster
 from tests.sim.faults.links import all_links, changed, cut_off, links_around
 from tests.sim.member import Member
-from trouped.actors.metrics.backup import lag_seconds
+from trouped.actors.metrics.backup_lag import lag_seconds
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.net.client.errors import CallError
 
