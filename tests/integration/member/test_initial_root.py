@@ -74,7 +74,7 @@ def test_an_interrupted_setup_resumes_but_auth_disable_stands(
     with Member(tmp_path) as member:
         for command in ["user add root:sesame", "user grant-role root root"][:steps_done]:
             etcdctl(member, command)
-        member.flags = [*member.flags, flag, "--audit-log=stderr"]
+        member.flags = [*member.flags, flag, "--audit-log=stdout"]
 
         assert not is_open(member.restart())
         eventually(lambda: "InitialRootCreated" in member.log, "it is audited")
