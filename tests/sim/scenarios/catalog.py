@@ -54,7 +54,7 @@ SCENARIOS = {
         "early_commits:FollowerAhead", 2, ("early commit",), allows_tiny=False
     ),
     "learner-first": Listing("early_commits:LearnerFirst", 3, ("early commit",)),
-    "lost-read-index": Listing("early_commits:LostReadIndex", 2),
+    "lost-read-index": Listing("early_commits:LostReadIndex", 2, allows_tiny=False),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
     "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
     "echoes": Listing("consensus:Echoes", 2, ("late message delivered",)),
