@@ -48,6 +48,7 @@ UNIDENTIFIED_MAX: Final = 64
 """The limit on inbound connections whose first frame has not arrived yet."""
 PER_MEMBER_MAX: Final = 8
 MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
+STRANGER: Final = "not from an admitted member of this cluster, or meant for another member"
 _CLOSED: Final = int(zmq.POLLIN)
 _WRITABLE_OR_CLOSED: Final = int(zmq.POLLIN | zmq.POLLOUT)
 
@@ -319,7 +320,8 @@ class PeerConnections:
         if not was_identified and inbound.sender:
             self._identified(inbound.sender)
         if not is_open:
-            if why := MALFORMED if inbound.is_malformed else inbound.stranger:
+            if inbound.is_malformed or inbound.is_stranger:
+                why = MALFORMED if inbound.is_malformed else STRANGER
                 self._handshakes.refusals.note(INBOUND_REJECTED, why, *remote_of(inbound.socket))
             self._forget(inbound)
         if payloads:

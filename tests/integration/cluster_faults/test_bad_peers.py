@@ -22,6 +22,7 @@ from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, 
 from tests.support.figures import Figure
 from tests.support.lease.leases import grant, left
 from tests.support.supervisor.toys import eventually
+from trouped.actors.raft_node.peer_connections import MALFORMED, STRANGER
 from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
@@ -156,7 +157,8 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     assert max(grown) < 256 << 20
     if cluster.is_trouped:
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
-        assert any("not a frame of a raft node" in member.log for member in cluster.members)
+        for reason in (MALFORMED, STRANGER):
+            assert any(reason in member.log for member in cluster.members)
     assert not load.errors
     assert (cluster.leader(), cluster.term()) == (leader, term)
     assert not cluster.is_trouped or are_joined(cluster)

@@ -256,7 +256,7 @@ class Inbound:
 
     __slots__ = (
         *("_buffer", "_counter", "_fixed", "_route", "_traffic", "_would_block"),
-        *("is_malformed", "lane", "sender", "socket", "stranger"),
+        *("is_malformed", "is_stranger", "lane", "sender", "socket"),
     )
 
     def __init__(self, connection: socket.socket) -> None:
@@ -267,8 +267,8 @@ class Inbound:
         self.lane = 0
         self.is_malformed = False
         """Whether the sender has violated the wire protocol. Being unknown is no violation."""
-        self.stranger = ""
-        """What the first frame said, if it was not admitted."""
+        self.is_stranger = False
+        """Whether the cluster and members that the first frame names were not admitted."""
         self._route: tuple[int, int, int, int] | None = None
         self._fixed: bytes | None = None
         self._counter = 1  # of the next frame
@@ -335,7 +335,7 @@ class Inbound:
         route = (cluster, sender, receiver, session)
         if self._route is None and lane in (Lane.CONTROL, Lane.APPEND):
             if not admits(cluster, sender, receiver):
-                self.stranger = f"member {sender:x} of cluster {cluster:x} asks for {receiver:x}"
+                self.is_stranger = True
                 return False
             self._route, self._fixed = route, _fixed_header(lane, route)
             self.lane, self.sender = lane, sender
