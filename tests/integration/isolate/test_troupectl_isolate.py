@@ -83,6 +83,13 @@ def test_an_expectation_that_is_not_met_is_exit_code_1_and_names_its_line(tmp_pa
     assert f"{script}:2: Applied(index=7)" in complaints
 
 
+@pytest.mark.parametrize("option", ["--script", "--replay"])
+def test_an_endless_line_is_refused(option: str) -> None:
+    code, _, complaints = isolate("compactor", f"{option}=/dev/zero")
+
+    assert (code, "has a line of over 32 MiB" in complaints) == (2, True), complaints
+
+
 def test_invalid_line_at_the_prompt_is_reported_and_the_actor_survives() -> None:
     stdin = "no json\n" + lines(
         {"Prune": {"row": 1}},

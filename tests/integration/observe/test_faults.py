@@ -262,6 +262,9 @@ def test_troupectl_injects_a_fault_and_describes_it(
     assert run(["fault", "slow", "lessor", "--ms=5", f"--run-dir={view.run_dir}", "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"for": 10.0, "ms": 5.0, "id": ANY}
 
+    assert run(["fault", "resume", "lessor", "--for=5", f"--run-dir={view.run_dir}"]) == 0
+    assert "--for has no effect on resume" in capsys.readouterr().err
+
     assert run(["fault", "crash", "nobody", f"--run-dir={view.run_dir}"]) == 1
     assert "no actor 'nobody'" in capsys.readouterr().err
 

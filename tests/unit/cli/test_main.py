@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from trouped.cli.main import main
 from trouped.pytest_trouped.member import Member
 
 BIN = Path(sys.executable).parent
@@ -126,3 +127,11 @@ def test_help_and_version_are_commands(line: str, text: str) -> None:
     program, *words = line.split()
 
     assert text in subprocess.check_output([BIN / program, *words], text=True)
+
+
+def test_a_32_bit_python_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["trouped-python", "trouped"])
+    monkeypatch.setattr(sys, "maxsize", (1 << 31) - 1)
+
+    with pytest.raises(SystemExit, match="needs a 64-bit Python"):
+        main()

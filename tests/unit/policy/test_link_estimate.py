@@ -26,6 +26,7 @@ def test_the_window_fills_a_link_but_not_its_queue(round_trip, bytes_per_second,
         estimate.delivered(total, sync, ping / 2)
         estimate.answered(round_trip + max(0.0, queued))
         assert ping < 10 or rate == bytes_per_second or window == WINDOW_BYTES_MAX
+        assert queued <= 3 * cycle + 2 * 0.21, "a trial at most doubles the window"
         longer += queued > cycle + 0.21
     assert longer <= 16, "only trials lengthen the queue"
 

@@ -25,6 +25,11 @@ def test_a_unary_call_is_answered_with_message_and_status() -> None:
     assert answer.reset is None
 
 
+@pytest.mark.parametrize(("length", "code"), [(64, 0), (65, Code.INVALID_ARGUMENT)])
+def test_an_overlong_trace_id_is_refused(length: int, code: int) -> None:
+    assert Wire().call(ECHO, b"", (b"trouped-trace", b"x" * length)).code == code
+
+
 def test_a_call_may_be_answered_later() -> None:
     wire = Wire()
     answer = wire.call(LATER, b"a")
