@@ -12,7 +12,7 @@ from trouped.raft.errors import RaftError
 from trouped.raft.messages import Message
 from trouped.raft.raw_node import RawNode, Ready
 from trouped.raft.roles import ReadState
-from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
+from trouped.raft.state import ConfState, Entry, EntryType
 
 ELECTION_TICK = 10
 
@@ -147,9 +147,3 @@ class Network:
         """Return the ids of the leaders in the highest term."""
         term = max(server.node.raft.term for server in self.servers.values())
         return [i for i, s in self.servers.items() if s.node.is_leader and s.node.raft.term == term]
-
-    def snapshot_of(self, id_: int) -> Snapshot:
-        """Return a snapshot of what a member has applied."""
-        server = self.servers[id_]
-        last = server.applied[-1]
-        return Snapshot(b"state", SnapshotMetadata(last.index, last.term, server.conf_state))
