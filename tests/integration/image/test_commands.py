@@ -101,7 +101,7 @@ troupectl put greeting moved --endpoints=localhost:3379
 troupectl get greeting --endpoints=localhost:2379 | grep alone
 """
 OWN_MEMBERS = """
-troupectl fault-matrix --role=single --actor=lessor --fault=kill
+troupectl fault-matrix --role=single --actor=lessor --fault=kill | grep exact
 troupectl scenario /scenarios/client-faults.yaml
 """
 """These start members themselves, so they get a container of their own."""
