@@ -60,8 +60,9 @@ class Run:
         }
         with self._log.open("wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            # Linux shares the CPU between sessions, so clusters do not starve the simulation.
             self._process = subprocess.Popen(
-                command, cwd=ROOT, env=environ, process_group=0, **streams
+                command, cwd=ROOT, env=environ, start_new_session=True, **streams
             )
 
     def result(self) -> Result | None:
