@@ -24,6 +24,8 @@ pytestmark = [
 TTL: Final = 1000
 CHECKPOINT_SECONDS: Final = 300  # fixed in etcd
 SLACK_SECONDS: Final = 8
+EXTENSION_SECONDS: Final = 4
+"""A new leader extends each lease by its election timeout."""
 GATES: Final = {
     "trouped": ("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true",),
     "etcd": ("--experimental-enable-lease-checkpoint",),
@@ -92,7 +94,7 @@ def test_without_checkpoints_a_new_leader_gives_a_lease_its_ttl_again(plain: lis
 
     print(found)  # noqa: T201
     for after in found:
-        assert all(TTL - SLACK_SECONDS < seconds <= TTL + 1 for seconds in after)
+        assert all(TTL - SLACK_SECONDS < seconds <= TTL + EXTENSION_SECONDS for seconds in after)
 
 
 def test_with_checkpoints_a_new_leader_continues_from_the_last_one(
@@ -111,6 +113,8 @@ def test_with_checkpoints_a_new_leader_continues_from_the_last_one(
     print(left_abandoned, left_renewed)  # noqa: T201
     for after in left_abandoned:
         goal = TTL - CHECKPOINT_SECONDS
-        assert all(goal - SLACK_SECONDS < seconds <= goal + 2 for seconds in after)
+        assert all(
+            goal - SLACK_SECONDS < seconds <= goal + EXTENSION_SECONDS for seconds in after
+        )
     for after in left_renewed:
-        assert all(TTL - SLACK_SECONDS < seconds <= TTL + 1 for seconds in after)
+        assert all(TTL - SLACK_SECONDS < seconds <= TTL + EXTENSION_SECONDS for seconds in after)
