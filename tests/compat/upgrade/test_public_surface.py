@@ -96,7 +96,8 @@ def test_documented_variables(released, version):
     present = found_in(None, pattern, (".", ":!*.md"))
     present |= {f"ETCD_{name.upper().replace('-', '_')}" for name in FLAGS}
     present |= {variable(flag.name) for group in shared_flags.GROUPS for flag in group}
-    documented = found_in(version, pattern, MANUAL)
+    # That one told our own tests where to find the sample data, which is now in the repository.
+    documented = found_in(version, pattern, MANUAL) - {"TROUPED_RELEASED"}
 
     assert documented - present == set()
     assert documented & found_in(version, pattern, SOURCE) <= found_in(None, pattern, SOURCE)
