@@ -96,10 +96,9 @@ def test_upgrade_and_downgrade_under_load_lose_nothing(
     released: Callable[[str], str], tmp_path: Path, version: str, links: str
 ) -> None:
     old = released(version)
+    made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
     if links == "keys":
-        made = keyed(tmp_path, ["m1", "m2", "m3"])
-    else:
-        made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
+        keyed(made, ["m1", "m2", "m3"])
     with of_release(made, old) as cluster, observed(cluster) as load:
         replace(cluster.members, trouped_binary(), load)
         wait_hashes_agree(cluster.members)

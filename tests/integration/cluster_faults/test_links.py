@@ -219,7 +219,7 @@ def test_faults_are_refused_where_they_are_not_enabled(cluster: Cluster, tmp_pat
 
 @pytest.mark.long
 def test_members_with_curve_keys_form_a_cluster(tmp_path: Path) -> None:
-    with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster:
+    with keyed(Cluster(tmp_path, flags=FAST), ["m1", "m2", "m3"]) as cluster:
         revision = cluster.client(cluster.members[0]).put(b"secret", b"1")
 
         assert cluster.client(cluster.members[2]).get(b"secret") == b"1"
@@ -228,7 +228,7 @@ def test_members_with_curve_keys_form_a_cluster(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_member_with_a_wrong_key_stays_outside(tmp_path: Path) -> None:
-    cluster = keyed(tmp_path, ["m1", "m2"])
+    cluster = keyed(Cluster(tmp_path, flags=FAST), ["m1", "m2"])
     cluster._assign_ports()
     inside, outsider = cluster.members[:2], cluster.members[2]
     try:

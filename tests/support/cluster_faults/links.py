@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from tests.support.cluster import Cluster
-from tests.support.cluster_faults.timing import FAST
+from trouped.pytest_trouped.cluster import Cluster
 from trouped.transport.peers.zeromq.keygen import generate_keys
 
 
-def keyed(folder: Path, names: list[str]) -> Cluster:
-    """Return a cluster whose members have keys; those of `names` are allowed."""
-    cluster = Cluster(folder, flags=FAST)
+def keyed(cluster: Cluster, names: list[str]) -> Cluster:
+    """Give the members of a new cluster keys; those of `names` are allowed."""
+    folder = cluster.folder
     if not cluster.is_trouped:
         pytest.skip("etcd protects its peers by TLS")
     allowed = folder / "allowed"
