@@ -19,7 +19,7 @@ from tests.compat.differential.compare import (
 )
 from tests.compat.differential.workload import Workload
 from tests.support import effort, seeds
-from tests.support.ways.endpoints import WAYS, Way, each_way, endpoint_of
+from tests.support.ways.endpoints import WAYS, Way, endpoint_of
 from tests.support.ways.tiny_thresholds import THRESHOLDS, shrunk_code
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import METHODS, Answer, Client
@@ -45,7 +45,8 @@ def run(root: Path, way: Way, seed: int, requests: int) -> None:
 
 @needs_etcd
 @pytest.mark.e2e
-@each_way(long=["grpc", "json-tiny"])
+@pytest.mark.long
+@pytest.mark.parametrize("way", [Way("grpc", is_tiny=False), Way("json", is_tiny=True)], ids=str)
 def test_every_answer_is_etcds(tmp_path: Path, way: Way) -> None:
     run(tmp_path, way, seed=20, requests=REQUESTS if str(way) == "grpc" else REQUESTS // 4)
 

@@ -33,11 +33,6 @@ from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
 
-SHORT = (
-    *((actor, "kill") for actor in ("gateway-0", "raft-node", "applier", "lessor")),
-    ("raft-node", "fsync-fail"),
-)
-
 
 def table(cells: list[Cell]) -> str:
     return "\n".join(map(row, cells))
@@ -54,15 +49,6 @@ def changed(**fields: object) -> Cell:
     for name, value in fields.items():
         setattr(found, name, value)
     return found
-
-
-@pytest.mark.slow
-@pytest.mark.e2e
-def test_the_quick_form_has_only_the_declared_errors(tmp_path: Path) -> None:
-    found = list(measure_all(tmp_path, SHORT))
-
-    assert len(found) == len(SHORT)
-    assert [one for one in found if one.is_wrong_at_any_speed()] == []
 
 
 @pytest.mark.e2e
@@ -92,7 +78,6 @@ def test_every_actor_and_every_fault_has_a_row() -> None:
         measured = {actor for actor, row in rows if row == fault} - {"disk"}
         refused = {actor for actor, _, why in NOT_APPLICABLE if why == "it syncs no file"}
         assert sorted([*measured, *refused]) == sorted([*ACTORS, "zygote"])
-    assert set(SHORT) <= set(rows)
 
 
 def test_each_actor_that_cannot_start_has_its_own_exit_code() -> None:

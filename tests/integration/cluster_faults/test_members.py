@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import effort
+from tests.support import effort, seeds
 from tests.support.actors.names import actor_names
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.history import History
@@ -41,9 +41,9 @@ def is_listed(cluster: Cluster, name: str, through: ClusterMember) -> bool:
     return found is not None and name in {member.name for member in found.members}
 
 
-def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> float:
+def replace_leaders(folder: Path, rounds: int, *, kills: bool) -> float:
     """Replace the leader `rounds` times; return the longest pause of writes while one left."""
-    chance, history = Random(seed), History(judge)
+    chance, history = Random(seeds.FRESH), History(judge)
     joins: list[float] = []
     leaves: list[float] = []
     with Cluster(folder, flags=FLAGS) as cluster:
@@ -58,7 +58,7 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> flo
                     history,
                     endpoints,
                     CLIENTS,
-                    seed=seed + number,
+                    seed=seeds.FRESH + number,
                     pause=CALM_SECONDS / 2,
                     seconds=PATIENT_SECONDS,
                 ) as load,
@@ -95,15 +95,10 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> flo
     return max(leaves)
 
 
-@pytest.mark.parametrize("rounds", [1, 3])
-def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int) -> None:
-    replace_leaders(tmp_path, rounds, 1, kills=False)
-
-
 @pytest.mark.parametrize("kills", [False, True])
 def test_members_are_replaced_again_and_again(
     tmp_path: Path, figure: Figure, *, kills: bool
 ) -> None:
-    pause = replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), 2, kills=kills)
+    pause = replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), kills=kills)
     if not kills:
         figure("longest pause of writes, s", pause, ELECTION_SECONDS)

@@ -100,17 +100,9 @@ def _is_replaced_or_scrubbed(member_dir: Path) -> bool:
     return is_scrubbed or any(member_dir.glob("set-aside-*"))
 
 
-def run_flips(folder: Path, seed: int, count: int) -> None:
-    with Cluster(folder, flags=MANAGED) as cluster:
+@pytest.mark.parametrize("seed", seeds.fresh(4))
+def test_bit_flips_in_each_kind_of_file(tmp_path: Path, seed: int) -> None:
+    with Cluster(tmp_path, flags=MANAGED) as cluster:
         flips = Flips(cluster, seed)
-        for number in range(count):
+        for number in range(scaled(50, "bit flips")):
             flips.run(TARGETS[(seed + number) % len(TARGETS)])
-
-
-def test_a_few_bit_flips(tmp_path: Path) -> None:
-    run_flips(tmp_path, seed=22, count=3)
-
-
-@pytest.mark.parametrize("seed", seeds.fresh(20))
-def test_many_bit_flips(tmp_path: Path, seed: int) -> None:
-    run_flips(tmp_path, seed, scaled(10, "bit flips"))

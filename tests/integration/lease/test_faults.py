@@ -88,10 +88,6 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield running
 
 
-def test_attachments_outlive_every_actor_and_the_member(member: Member) -> None:
-    kill_everything(member, rounds=1, requests=40)
-
-
 def test_attachments_outlive_many_rounds_of_kills(member: Member) -> None:
     kill_everything(member, ROUNDS, requests=200)
 
@@ -147,10 +143,6 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         if not running.is_trouped:
             pytest.skip("for trouped's flags")
         yield running
-
-
-def test_attachments_come_with_a_snapshot(cluster: Cluster) -> None:
-    install(cluster, requests=300)
 
 
 def test_attachments_come_with_many_snapshots(cluster: Cluster) -> None:

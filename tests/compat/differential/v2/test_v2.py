@@ -25,20 +25,9 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
 @needs_etcd
 @pytest.mark.alone  # nodes expire on two servers at once
 @pytest.mark.e2e
-@pytest.mark.parametrize(
-    ("seed", "requests", "is_tiny"),
-    [
-        (20, 600, True),
-        (21, 4_000, False),
-        *(
-            pytest.param(seed, effort.scaled(20_000), bool(seed % 2), marks=pytest.mark.slow)
-            for seed in seeds.fresh(4)
-        ),
-    ],
-)
-def test_every_answer_of_the_v2_api_is_etcds(
-    tmp_path: Path, seed: int, requests: int, is_tiny: bool
-) -> None:
+@pytest.mark.parametrize("seed", seeds.fresh(4))
+def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int) -> None:
+    requests, is_tiny = effort.scaled(20_000), seed % 2
     with (
         Member(tmp_path / "a", tiny_trouped(tmp_path) if is_tiny else None, FLAGS) as member,
         Member(tmp_path / "b", distro_binary("etcd"), FLAGS) as reference,
