@@ -21,7 +21,10 @@ PROGRAMS: Final = {
     "ip": "apt install iproute2",
     "iptables": "apt install iptables",
     "jq": "apt install jq",
-    "kube-apiserver": "install kubernetes-server=1.34 from conda-forge",
+    **dict.fromkeys(
+        ("kube-apiserver", "kube-controller-manager", "kubeadm"),
+        "install kubernetes-server=1.34 from conda-forge",
+    ),
     "kubectl": "install kubernetes-client=1.34 from conda-forge",
     "nginx": "apt install nginx",
     "pg_config": "apt install postgresql",
