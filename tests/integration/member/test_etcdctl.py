@@ -403,7 +403,8 @@ def check_perf(etcdctl: Etcdctl, load: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("load", ["s", "m"])
-def test_check_perf_sees_no_errors(both: Both, load: str, figure: Figure) -> None:
-    ours = check_perf(both.member, load)
+def test_check_perf_sees_no_errors(binary: str, tmp_path: Path, load: str, figure: Figure) -> None:
+    with Member(tmp_path) as member:  # the shared one must keep the same revision as etcd
+        ours = check_perf(Etcdctl(binary, member), load)
 
     figure("failed checks", int(ours[-1] != "PASS"), 0)

@@ -12,6 +12,7 @@ import pytest
 
 from benchmarks.load.generator import Options, load
 from benchmarks.load.latency import LoadResult
+from tests.support import effort
 from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster import Cluster
 from tests.support.figures import Figure
@@ -176,8 +177,8 @@ def test_follower_with_the_smallest_quota_keeps_the_cluster_writable(tmp_path: P
 def test_space_pressure_fails_no_write(
     tmp_path: Path, quota_mib: int, value_bytes: int, clients: int, figure: Figure
 ) -> None:
-    """Writes 20 times the quota as fast as the clients can."""
-    count = 20 * quota_mib * MIB // value_bytes
+    """Writes several times the quota as fast as the clients can."""
+    count = effort.scaled(20, least=4) * quota_mib * MIB // value_bytes
     options = Options(op="put", in_flight=clients, count=count, keys=KEYS, value_bytes=value_bytes)
     results = []
     for quota in (2048 * MIB, quota_mib * MIB):
