@@ -25,7 +25,7 @@ from tests.verify.results import Result
 from tests.verify.suites import ROOT, SUITES, Suite
 
 LANES: Final = 3
-"""The number of suites that run at once, unless they are `alone`. Each takes about half a core."""
+"""The number of suites that run at once, unless they are `alone`. They keep two cores busy."""
 SILENT_SECONDS_MAX: Final = 1200
 """A suite in which no test ends for this long hangs. The limit grows with the effort."""
 TEARDOWN_SECONDS: Final = 60
