@@ -113,8 +113,6 @@ def test_with_checkpoints_a_new_leader_continues_from_the_last_one(
     print(left_abandoned, left_renewed)  # noqa: T201
     for after in left_abandoned:
         goal = TTL - CHECKPOINT_SECONDS
-        assert all(
-            goal - SLACK_SECONDS < seconds <= goal + EXTENSION_SECONDS for seconds in after
-        )
+        assert all(goal - SLACK_SECONDS < seconds <= goal + EXTENSION_SECONDS for seconds in after)
     for after in left_renewed:
         assert all(TTL - SLACK_SECONDS < seconds <= TTL + EXTENSION_SECONDS for seconds in after)
