@@ -184,7 +184,7 @@ def test_invalid_first_frame_is_rejected(
 
     assert (payloads, is_open) == ([], False), why
     well_formed = ("another cluster", "no member", "for another member")
-    assert inbound.is_malformed == (why not in well_formed) == (not inbound.stranger)
+    assert inbound.is_malformed == (why not in well_formed) == (not inbound.is_stranger)
 
 
 @pytest.mark.parametrize(
