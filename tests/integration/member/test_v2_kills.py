@@ -122,7 +122,20 @@ def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return [{name: node[name] for name in node if name != "ttl"} for node in nodes]
 
 
-def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path, figure: Figure) -> None:
+def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: Figure) -> None:
+    with (
+        Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
+    ):
+        workload = Workload(cluster)
+
+        workload.kill([cluster.leader()])
+        workload.kill([cluster.followers()[0]])
+
+        late = check(workload, workload.end())
+        figure("delay of an expiry, s", late, LATE_SECONDS)
+
+
+def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
     rng = Random(seeds.FRESH)
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:
         workload = Workload(cluster)
@@ -132,5 +145,5 @@ def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path, figure: Figure
             workload.kill(victims)
 
         events = workload.end()
-        figure("delay of an expiry, s", check(workload, events), LATE_SECONDS)
+        check(workload, events)
         print(f"{len(events)} events, {len(workload.persistent.done)} numbers")  # noqa: T201
