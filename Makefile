@@ -50,8 +50,8 @@ proto:          ## the only generated files of the tree
 	sed -i -e '/ValidateProtobufRuntimeVersion/,/^)/d' -e '/^from google/d' -e '/^_sym_db/d' \
 	  -e '/^"""/a from trouped.etcdpb.pool import make' -e '/^_globals = /,/^# @@/d' \
 	  -e 's/^DESCRIPTOR = .*AddSerializedFile(\(.*\))$$/DESCRIPTOR = make(\1, globals())/' \
-	  -e '/^# @@/d' etcdpb/*_pb2.py
-	sed -i -e '/./,$$!d' -e '/^$$/N;/^\n$$/D' etcdpb/*_pb2.py
+	  -e '/^# @@/d' src/trouped/etcdpb/*_pb2.py
+	sed -i -e '/./,$$!d' -e '/^$$/N;/^\n$$/D' src/trouped/etcdpb/*_pb2.py
 
 flags-page:     ## docs/reference/flags.md from the flags
 	$(PYTHON) -m trouped.supervisor.config.flags_page docs/reference/flags.md

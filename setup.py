@@ -1,16 +1,25 @@
-"""Makes an editable install put `src` on the import path. All other settings are in setup.cfg.
+"""Finds the packages. All other settings are in setup.cfg.
 
-For mapped folders setuptools would install an import hook, which loses against any other folder
-named `trouped` on the path, such as the bytecode that pytest leaves behind of an earlier install.
-A checkout without links has no alternative to that hook.
+Five packages are folders at the top of the repository. `src/trouped` has links to them, for mypy,
+import-linter and editable installs. No build depends on the links, because zip archives and some
+clones have plain files in their place.
 """
 
 import sys
 from pathlib import Path
 
-from setuptools import setup
+from setuptools import find_packages, setup
 
-if "editable_wheel" in sys.argv and Path("src/trouped/actors").is_dir():
-    setup(package_dir={"": "src"})
-else:
-    setup()
+TOP_LEVEL = ("actors", "docs", "storage", "supervisor", "transport")
+
+packages = set(find_packages("src"))
+for folder in TOP_LEVEL:
+    packages |= {f"trouped.{name}" for name in find_packages(include=[folder, f"{folder}.*"])}
+
+package_dir = {"": "src"}
+# For mapped folders, an editable install needs an import hook. That loses against any other folder
+# named `trouped` on the path, so it is used only if the links are missing.
+if "editable_wheel" not in sys.argv or not Path("src/trouped/actors").is_dir():
+    package_dir |= {f"trouped.{folder}": folder for folder in TOP_LEVEL}
+
+setup(packages=sorted(packages), package_dir=package_dir)

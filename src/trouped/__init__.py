@@ -1,6 +1,7 @@
 """trouped: an etcd-compatible key-value store as a troupe of supervised actors.
 
-The sub-packages are the folders at the top of the repository; setup.cfg maps them to this name.
+The packages `actors`, `storage`, `supervisor`, `transport` and `docs` are folders at the top of the
+repository. Comments name files by their path within this package, such as `kv/machine.py`.
 """
 
 __version__ = "0.6.0"

@@ -15,7 +15,7 @@ HEAD: Final = """\
 # Flags
 
 trouped accepts all of etcd's flags and adds its own, listed under *Troupe*. This page is generated
-from `base/settings.py` by `make flags-page`. A flag can be set in three ways:
+from `src/trouped/base/settings.py` by `make flags-page`. A flag can be set in three ways:
 
 - **Command line:** `--name value` or `--name=value`, with one dash or two. A boolean flag stands
   alone or takes its value after `=`. Durations use Go's syntax: `1h30m`, `100ms`.

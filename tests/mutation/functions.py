@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
-from pathlib import Path
 from textwrap import indent
 from types import CodeType, FunctionType
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support import sources
+
 CORE = ("raft", "kv", "policy", "storage/wal", "api/auth")
 WIRING = ("actors", "storage", "supervisor")
 
@@ -53,11 +53,13 @@ class Function:
 def all_functions() -> list[Function]:
     """Import CORE and WIRING, and return their functions."""
     modules = {}
-    for path in sorted({one for name in CORE + WIRING for one in (ROOT / name).rglob("[!_]*.py")}):
-        module = import_module(".".join(("trouped", *path.relative_to(ROOT).with_suffix("").parts)))
+    for relative, path in sources.modules(*CORE, *WIRING).items():
+        if path.name.startswith("_"):
+            continue
+        module = import_module(sources.module_name(relative))
         if not path.samefile(module.__file__):
             raise SystemExit(f"{module.__file__} is not in this checkout; run `make install`")
-        modules[path] = module
+        modules[relative] = module
     gc.unfreeze()  # conftest.py has frozen the imported objects, which hides them
     live = {
         (one.__code__.co_filename, one.__code__.co_qualname, one.__code__.co_firstlineno): one
@@ -65,14 +67,13 @@ def all_functions() -> list[Function]:
         if type(one) is FunctionType
     }
     found = []
-    for path, module in modules.items():
-        for name, node in definitions(ast.parse(path.read_text())):
+    for relative, module in modules.items():
+        for name, node in definitions(ast.parse(sources.locate(relative).read_text())):
             line = first_line(node)
             node.decorator_list = []
             node.body = node.body[1:] if ast.get_docstring(node) else node.body
             if node.body and ast.unparse(node.body[0]) != "...":
                 function = live[module.__file__, name, line]
-                relative = str(path.relative_to(ROOT))
                 found.append(Function(relative, name, line, ast.unparse(node), function))
     return found
 

@@ -16,12 +16,13 @@ import pytest
 from hypothesis import Phase, given, settings, strategies
 
 from tests.mutation.baseline import Baseline
-from tests.mutation.functions import CORE, ROOT, WIRING, Function, all_functions
+from tests.mutation.functions import CORE, WIRING, Function, all_functions
 from tests.mutation.judge import Judge
 from tests.mutation.options import parse
 from tests.mutation.sample import Mutant, draw, equivalents
 from tests.mutation.sandbox import STATE
 from tests.mutation.saved import Saved
+from tests.support.sources import PACKAGE, ROOT, TOP_LEVEL
 
 
 class Campaign:
@@ -99,7 +100,7 @@ def fingerprint(options: argparse.Namespace) -> str:
     """Return a hash of everything on which a verdict depends."""
     digest = sha256(repr((options.tests, options.marks, options.survivors)).encode())
     digest.update(f"{options.seconds} {options.process_seconds}".encode())
-    for directory in sorted([ROOT / "tests", *(one.parent for one in ROOT.glob("*/py.typed"))]):
+    for directory in sorted([PACKAGE, *(ROOT / name for name in ("tests", *TOP_LEVEL))]):
         for path in sorted(directory.rglob("*")):
             if path.is_file() and path.parent.name not in ("__pycache__", "equivalent"):
                 digest.update(path.read_bytes())

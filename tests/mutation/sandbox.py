@@ -18,7 +18,8 @@ from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.mutation.functions import ROOT, Function, definitions, first_line
+from tests.mutation.functions import Function, definitions, first_line
+from tests.support.sources import ROOT, locate
 
 STATE = ROOT / "build/mutants"
 MARKER = ".is-a-copy"
@@ -60,7 +61,7 @@ def rewritten(texts: Mapping[Function, str], prelude: str = "") -> Iterator[None
     assert is_inside()
     by_path: dict[Path, dict[int, str]] = defaultdict(dict)
     for function, text in texts.items():
-        by_path[ROOT / function.path][function.line] = text
+        by_path[locate(function.path)][function.line] = text
     originals = {path: path.read_text() for path in by_path}
     for path, by_line in by_path.items():
         tree = ast.parse(originals[path])

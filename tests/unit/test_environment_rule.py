@@ -15,7 +15,12 @@ pytestmark = pytest.mark.e2e
     ["import time; time.monotonic()", "import random", "from threading import Thread"],
 )
 @pytest.mark.parametrize(
-    ("path", "is_allowed"), [("actors/lessor/x.py", False), ("cli/x.py", True)]
+    ("path", "is_allowed"),
+    [
+        ("actors/lessor/x.py", False),
+        ("src/trouped/api/x.py", False),
+        ("src/trouped/cli/x.py", True),
+    ],
 )
 def test_only_code_outside_actors_may_reach_past_the_environment(
     source, path, is_allowed, pytestconfig

@@ -11,14 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sources import PACKAGE, ROOT, TOP_LEVEL, locate, modules
 from trouped import __version__
 
-ROOT = Path(__file__).parents[2]
 SETUP = configparser.ConfigParser()
 SETUP.read(ROOT / "setup.cfg")
-FOLDERS = sorted(
-    {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
-)
 MADE = SETUP["options.entry_points"]["console_scripts"].strip().splitlines()
 PROGRAMS = [
     *(Path(file).name for file in SETUP["options"]["scripts"].split()),
@@ -43,24 +40,24 @@ def test_one_import_name_is_installed() -> None:
     assert [name for name, found in owners.items() if "trouped" in found] == ["trouped"]
 
 
-def test_every_folder_with_code_is_mapped_linked_and_typed() -> None:
-    mapped = SETUP["options"]["package_dir"].strip().splitlines()
+@pytest.mark.parametrize("folder", TOP_LEVEL)
+def test_packages_at_the_top_are_linked_and_come_from_this_tree(folder: str) -> None:
+    """An installed copy must not win."""
+    link = PACKAGE / folder
+    # A checkout without links has a plain file that holds the target.
+    target = str(link.readlink()) if link.is_symlink() else link.read_text()
+    module = importlib.import_module(f"trouped.{folder}")
 
-    assert mapped == ["= src", *(f"trouped.{folder} = {folder}" for folder in FOLDERS)]
-    for folder in FOLDERS:
-        link = ROOT / "src" / "trouped" / folder
-        # A checkout without links has a plain file that holds the target.
-        target = str(link.readlink()) if link.is_symlink() else link.read_text()
-        assert target == f"../../{folder}"
-        assert (ROOT / folder / "py.typed").exists(), folder
+    assert target == f"../../{folder}"
+    assert Path(module.__file__).resolve().parent == locate(folder)
 
 
-def test_setup_cfg_lists_every_sub_package() -> None:
-    """An editable install finds an unlisted sub-package, but every other install lacks it."""
-    modules = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")]
-    found = {".".join(("trouped", *path.parent.relative_to(ROOT).parts)) for path in modules}
+def test_every_module_is_in_a_package_that_gets_installed() -> None:
+    """An editable install finds other modules too, but every other install lacks them."""
+    at_the_top = {path.parent.name for path in ROOT.glob("*/__init__.py")}
 
-    assert set(SETUP["options"]["packages"].split()) == {"trouped", *found}
+    assert at_the_top == {*TOP_LEVEL, "benchmarks", "tests"}
+    assert [path for path in modules().values() if not path.with_name("__init__.py").exists()] == []
 
 
 def test_no_script_is_a_link() -> None:
@@ -69,19 +66,8 @@ def test_no_script_is_a_link() -> None:
 
 def test_types_of_generated_modules_are_installed_with_them() -> None:
     """Without their stubs, the generated modules look empty to a type checker."""
-    everywhere = SETUP["options.package_data"]["*"].replace(",", " ").split()
-
-    assert list((ROOT / "etcdpb").glob("*.pyi"))
-    assert "*.pyi" in everywhere
-
-
-@pytest.mark.parametrize("folder", FOLDERS)
-def test_packages_come_from_this_tree(folder: str) -> None:
-    """An installed copy must not win."""
-    module = importlib.import_module(f"trouped.{folder}")
-
-    assert module.__file__ is not None
-    assert Path(module.__file__).resolve().parent.parent == ROOT
+    assert list(locate("etcdpb").glob("*.pyi"))
+    assert SETUP["options.package_data"]["trouped.etcdpb"] == "*.pyi"
 
 
 @pytest.mark.e2e

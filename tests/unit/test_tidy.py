@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ast
 from graphlib import TopologicalSorter
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.sources import module_name, modules
+
 PURE = ("base", "raft", "kv", "policy")
 IMPURE_MODULES = {
     "apsw", "asyncio", "datetime", "io", "logging", "multiprocessing", "ngh2", "os",
@@ -40,7 +40,7 @@ def impurities(source: str) -> set[str]:
 
 @pytest.mark.parametrize("package", PURE)
 def test_package_is_pure(package: str) -> None:
-    found = {path: impurities(path.read_text()) for path in (ROOT / package).rglob("*.py")}
+    found = {path: impurities(path.read_text()) for path in modules(package).values()}
 
     assert found
     assert {path: names for path, names in found.items() if names} == {}
@@ -54,12 +54,10 @@ def test_impurities_are_found() -> None:
 
 @pytest.mark.long
 def test_no_import_cycles() -> None:
-    packages = [marker.parent for marker in ROOT.glob("*/py.typed")]
-    paths = [path for package in packages for path in package.rglob("*.py")]
-    modules = {".".join(("trouped", *p.relative_to(ROOT).with_suffix("").parts)): p for p in paths}
+    named = {module_name(name): path for name, path in modules().items() if path.stem != "__init__"}
     graph = {
-        module: modules.keys() & imports(ast.parse(path.read_text()))
-        for module, path in modules.items()
+        module: named.keys() & imports(ast.parse(path.read_text()))
+        for module, path in named.items()
     }
 
     assert any(graph.values())

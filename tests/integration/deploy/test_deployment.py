@@ -10,6 +10,7 @@ from pathlib import Path
 import yaml
 
 from tests.support.deploy.compose_files import members, services
+from tests.support.sources import TOP_LEVEL
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 
@@ -65,13 +66,10 @@ def test_the_image_declares_its_health_check_ports_and_volume() -> None:
 
 
 def test_the_image_holds_every_package_and_command_there_is() -> None:
-    mapped = re.findall(r"^ +trouped\.\w+ = (\w+)$", (ROOT / "setup.cfg").read_text(), re.MULTILINE)
-
-    allowed = re.findall(r"^!(\w+)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
+    allowed = re.findall(r"^!(.+)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
 
     assert ("COPY", ". .") in instructions()
-    assert "actors" in mapped
-    assert {*mapped, "src", "bin"} <= set(allowed)
+    assert {*TOP_LEVEL, "src", "bin", "setup.cfg", "setup.py"} <= set(allowed)
 
 
 def test_the_compose_file_starts_three_members_that_listen_everywhere_and_keep_their_data() -> None:

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sources import ROOT, modules
 from trouped.cli.command_table import COMMANDS
 from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
 
-ROOT = Path(__file__).parents[3]
-PATTERNS = ("*.md", "docs/*/*.md", "*/DESIGN.md", "benchmarks/README.md", "tests/README.md")
-PAGES = sorted(path for pattern in PATTERNS for path in ROOT.glob(pattern))
+PATTERNS = ("*.md", "docs/*/*.md", "*/DESIGN.md", "src/*/*/DESIGN.md", "[a-z]*/README.md")
+PAGES = sorted({path.resolve() for pattern in PATTERNS for path in ROOT.glob(pattern)})
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
@@ -78,11 +78,8 @@ def test_every_dependency_has_its_reason() -> None:
 def test_commands_and_options_that_are_named_exist() -> None:
     text = "\n".join(path.read_text() for path in PAGES)
     targets = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("*/targets.mk")))
-    source = "".join(
-        path.read_text()
-        for folder in ("cli", "supervisor", "benchmarks", "tests")
-        for path in (ROOT / folder).rglob("*.py")
-    )
+    tools = [path for folder in ("benchmarks", "tests") for path in (ROOT / folder).rglob("*.py")]
+    source = "".join(path.read_text() for path in (*modules("cli", "supervisor").values(), *tools))
     options = set(re.findall(r'"--([a-z0-9-]+)"', source)) | set(FLAGS) | FOREIGN
     options |= {flag.name for one in COMMANDS for flag in (*one.flags, *one.shared_flags)}
     options |= {option.name for option in (*GATEWAY, *GRPC_PROXY)}
@@ -102,9 +99,7 @@ def test_the_readme_links_to_every_page() -> None:
 
 def installed_texts() -> Iterator[tuple[str, str]]:
     """Yield the name and text of each page, module and deployment file."""
-    folders = [path.parent for path in ROOT.glob("*/py.typed")]
-    modules = [path for folder in folders for path in folder.rglob("*.py")]
-    for path in (*PAGES, *modules, *ROOT.glob("deploy/**/*.yaml")):
+    for path in (*PAGES, *modules().values(), *ROOT.glob("deploy/**/*.yaml")):
         yield by_name(path), path.read_text()
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from pathlib import Path
 
 import pytest
 
-import trouped.supervisor
+from tests.support.sources import modules
 from tests.support.supervisor.refusals import refusal
 from trouped.base.actor_config import ActorConfig
 from trouped.base.flag import Kind
@@ -74,16 +73,9 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
 
 
 def test_every_flag_is_used_or_listed_as_without_effect() -> None:
-    root = Path(trouped.supervisor.__file__).parents[1]
-    readers = {
-        root / "supervisor" / "config" / f"{name}.py" for name in ("config", "load", "validation")
-    }
-    sources = "".join(
-        path.read_text()
-        for folder in ("actors", "api", "net", "observe", "storage", "supervisor", "transport")
-        for path in (root / folder).rglob("*.py")
-        if path not in readers
-    )
+    readers = {f"supervisor/config/{name}.py" for name in ("config", "load", "validation")}
+    users = modules("actors", "api", "net", "observe", "storage", "supervisor", "transport")
+    sources = "".join(path.read_text() for name, path in users.items() if name not in readers)
     words = set(re.findall(r"\w+", sources))
 
     for name, flag in SETTINGS.items():
