@@ -56,7 +56,6 @@ from trouped.supervisor.root_inbox import (
     StopRequested,
 )
 from trouped.supervisor.runnable_time import RunnableClock
-from trouped.supervisor.spawn import quick_imports
 from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.sd_notify import InitDaemon
@@ -237,7 +236,6 @@ class RootActor(pykka.ThreadingActor):
         self._shm.set("root", Cell.STATE, State.RUNNING)
         for child in self._children.values():
             self._start(child)
-        quick_imports.end()
         gc.freeze()
         gc.enable()
         self._actor_loop()

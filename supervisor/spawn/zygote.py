@@ -26,7 +26,6 @@ from typing import Any, Final, NoReturn
 import setproctitle
 
 from trouped.actors.runtime.free_memory import use_one_arena
-from trouped.supervisor.spawn import quick_imports
 from trouped.supervisor.spawn.child import die_with, run_child
 
 ORDER_BYTES_MAX: Final = 1 << 20
@@ -81,7 +80,6 @@ def serve(
     setproctitle.setproctitle(f"trouped: zygote ({member_name})")
     for module in modules:
         importlib.import_module(module)
-    quick_imports.end()
     gc.freeze()
     while True:
         orders = [channel.recv(ORDER_BYTES_MAX)]

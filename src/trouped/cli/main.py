@@ -11,8 +11,6 @@ import os
 import sys
 from contextlib import suppress
 
-from trouped.supervisor.spawn import quick_imports
-
 USAGE = """\
 Usage: trouped-python trouped|troupectl [arguments]
 
@@ -27,7 +25,6 @@ def main() -> None:
     if sys.maxsize < 1 << 32:
         sys.exit("trouped needs a 64-bit Python: a 32-bit one can read half-written shared memory")
     del sys.argv[0]
-    quick_imports.begin()
     if os.path.basename(sys.argv[0]) in ("troupectl", "etcdctl"):
         from trouped.cli.troupectl import main as program
     else:  # the server may be linked under any name, such as etcd
