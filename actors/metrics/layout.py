@@ -12,15 +12,15 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from enum import IntEnum
 from itertools import accumulate
 from math import inf
 from typing import Final
 
-from trouped.transport.shm.int_constants import IntConstants
 from trouped.transport.shm.table import Cell, SharedTable
 
 
-class RaftMetric(IntConstants):
+class RaftMetric(IntEnum):
     """The offsets of the raft node's gauges, counters and histograms in shared memory."""
 
     LEADER_CHANGES = 5
@@ -38,7 +38,7 @@ class RaftMetric(IntConstants):
     DIRECT = 64  # PEER_SLOTS times DirectMetric
 
 
-class ApplierMetric(IntConstants):
+class ApplierMetric(IntEnum):
     """The offsets of the applier's metrics counters in shared memory."""
 
     COMPACT_REVISION = 2
@@ -64,7 +64,7 @@ class ApplierMetric(IntConstants):
     TIMES = 128  # Timings by operation, see actors/metrics/apply.py
 
 
-class GatewayMetric(IntConstants):
+class GatewayMetric(IntEnum):
     """The offsets of a gateway's metrics counters in shared memory.
 
     The modules that the comments name are in actors/metrics/.
@@ -108,7 +108,7 @@ class GatewayMetric(IntConstants):
     CHECKS = 1904  # see health_counts.py
 
 
-class TransportMetric(IntConstants):
+class TransportMetric(IntEnum):
     """The offsets of the transport's counters in shared memory.
 
     The counters before PEERS are totals that only grow. PEERS starts a table that describes the
@@ -132,7 +132,7 @@ class TransportMetric(IntConstants):
     PEER_NAMES = 640  # PEER_SLOTS times PEER_NAME_SLOTS, in the order of PEERS
 
 
-class PeerMetric(IntConstants):
+class PeerMetric(IntEnum):
     """The offsets of the counters that the transport keeps for each peer.
 
     Each peer has one such group of counters in the table at TransportMetric.PEERS. A group with ID
@@ -151,7 +151,7 @@ class PeerMetric(IntConstants):
     DISCONNECTED = 9  # how often the peer has stopped responding
 
 
-class DirectMetric(IntConstants):
+class DirectMetric(IntEnum):
     """The offsets of the counters that the raft node keeps for its direct connections to a peer.
 
     Each peer has one such group of counters in the table at RaftMetric.DIRECT. A group with ID 0 is
@@ -178,7 +178,7 @@ PEER_NAME_SLOTS: Final = 8
 """The number of 64-bit values that hold a peer's name, in UTF-8. Longer names are truncated."""
 
 
-class LessorMetric(IntConstants):
+class LessorMetric(IntEnum):
     """The offsets of the lessor's metrics counters in shared memory."""
 
     LEASES = 0  # leases being timed; 0 unless this lessor is the primary
@@ -189,7 +189,7 @@ class LessorMetric(IntConstants):
     REFUSED = 5  # malformed payloads from peers
 
 
-class CompactorMetric(IntConstants):
+class CompactorMetric(IntEnum):
     """The offsets of the compactor's metrics counters in shared memory."""
 
     LAST_SECONDS = 0  # Unix time of the last pruning
@@ -204,7 +204,7 @@ class CompactorMetric(IntConstants):
     NOTES = 144  # the same for kv.auto_compaction's state
 
 
-class ArchiverMetric(IntConstants):
+class ArchiverMetric(IntEnum):
     """The offsets of the archiver's metrics counters in shared memory."""
 
     COMPLETE_MS = 0  # Unix time at which the backup was last up to date
@@ -216,14 +216,14 @@ class ArchiverMetric(IntConstants):
     SNAPSHOT_INTERVAL_MS = 6
 
 
-class MirrorMetric(IntConstants):
+class MirrorMetric(IntEnum):
     """The offsets of the mirror's metrics counters in shared memory."""
 
     PHASE = 0
     COMPLETE_MS = 1  # CLOCK_MONOTONIC when the copy was last up to date, or another was copying
 
 
-class SnapshotterMetric(IntConstants):
+class SnapshotterMetric(IntEnum):
     """The offsets of the snapshotter's metrics counters in shared memory."""
 
     CHECKPOINTS = 0

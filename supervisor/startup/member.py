@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterable, Mapping
+from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -51,7 +52,6 @@ from trouped.transport.local.run_directory import (
     KEY_VARIABLE,
     SHM_FILE,
 )
-from trouped.transport.shm.int_constants import IntConstants
 from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
@@ -274,7 +274,7 @@ def write_info(
     (run_dir / INFO_FILE).write_text(json.dumps(info))
 
 
-def _peer_layout(actor: str, first: int, table: type[IntConstants]) -> dict[str, Any]:
+def _peer_layout(actor: str, first: int, table: type[IntEnum]) -> dict[str, Any]:
     names = [constant.name.lower() for constant in table]
     return {"actor": actor, "first": Cell.METRICS + first, "slots": PEER_SLOTS, "words": names}
 

@@ -12,16 +12,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from enum import IntEnum
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.transport.shm.int_constants import IntConstants
 from trouped.transport.shm.table import LATENCY_SLOTS, SharedTable
 
 BUCKETS: Final = 64
 
 
-class Latency(IntConstants):
+class Latency(IntEnum):
     """The offsets of an actor's latency data in shared memory, counted in 64-bit values.
 
     Three histograms (WAIT, WORK and FLUSH) come first, followed by total times in nanoseconds.

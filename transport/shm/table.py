@@ -25,8 +25,6 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final
 
-from trouped.transport.shm.int_constants import IntConstants
-
 HEADER_SLOTS: Final = 256
 BLOCK_SLOTS: Final = 2048
 EDGE_SLOTS: Final = 16
@@ -54,7 +52,7 @@ class State(IntEnum):
     FAILED = 5
 
 
-class Cell(IntConstants):
+class Cell(IntEnum):
     """The offsets of the 64-bit values in one actor's block of shared memory.
 
     The comment on each offset starts by naming the process that writes the value.
@@ -85,7 +83,7 @@ class Cell(IntConstants):
     METRICS = 128  # actor: METRIC_SLOTS counters, read only for display
 
 
-class Edge(IntConstants):
+class Edge(IntEnum):
     """The offsets of the shared-memory counters for the messages from one actor to another.
 
     The sending actor writes the first eight counters, and the receiving actor writes the rest.
