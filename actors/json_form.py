@@ -19,13 +19,13 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgpack
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from trouped.actors import messages
 from trouped.actors.wire import WIRE
 from trouped.base.records import field_names
 from trouped.base.redaction import redact_urls
-from trouped.etcdpb.pool import TYPE_BYTES
 from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
 from trouped.net.grpc.rpcs import BY_OP
 from trouped.raft.state import EntryType
@@ -326,7 +326,7 @@ def _fill_protobuf(message: Message, source: Mapping[str, Any]) -> Message:
 
 
 def _value(field: Any, source: Any) -> Any:
-    if field.type == TYPE_BYTES:
+    if field.type == FieldDescriptor.TYPE_BYTES:
         return read_bytes(source)
     if field.enum_type is not None and isinstance(source, str):
         return field.enum_type.values_by_name[source].number

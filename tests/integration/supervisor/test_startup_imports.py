@@ -16,7 +16,6 @@ NOT_AT_A_START = {
     *(LIBRARIES - {"asyncio"}),
     *("bcrypt", "cryptography", "jwt", "yaml", "grpc", "opentelemetry", "zmq.asyncio"),
     *("email", "importlib.metadata", "importlib.resources", "logging.config", "multiprocessing"),
-    *("google.protobuf.internal.python_message", "google.protobuf.descriptor_pb2"),
     *("trouped.api.json.gateway", "trouped.actors.metrics.collector"),
     *("trouped.kv.v2", "trouped.storage.db.v2_tree", "trouped.api.v2.keys"),
     *("trouped.proxy", "trouped.net.grpc.client", "dns", "greenlet"),

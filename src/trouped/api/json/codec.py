@@ -16,10 +16,10 @@ from contextlib import suppress
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, TypeVar
 
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from trouped.api.json.go_errors import reason
-from trouped.etcdpb import pool
 
 PIECE_BYTES: Final = 4096  # a larger message is encoded field by field
 
@@ -109,11 +109,11 @@ _BASE64: Final = re.compile(r"(?:[A-Za-z0-9+/\r\n]*+|[A-Za-z0-9_\-\r\n]*+)(={0,2
 _NUMBER: Final = re.compile(r"-?(0|[1-9]\d*+)(\.\d++)?([eE][+-]?\d++)?", re.ASCII)
 _DIGITS_MAX: Final = 20
 _BOUNDS: Final = {
-    pool.TYPE_INT32: ("int32", -(2**31), 2**31),
-    pool.TYPE_ENUM: ("enum", -(2**31), 2**31),
-    pool.TYPE_UINT32: ("uint32", 0, 2**32),
-    pool.TYPE_INT64: ("int64", -(2**63), 2**63),
-    pool.TYPE_UINT64: ("uint64", 0, 2**64),
+    FieldDescriptor.TYPE_INT32: ("int32", -(2**31), 2**31),
+    FieldDescriptor.TYPE_ENUM: ("enum", -(2**31), 2**31),
+    FieldDescriptor.TYPE_UINT32: ("uint32", 0, 2**32),
+    FieldDescriptor.TYPE_INT64: ("int64", -(2**63), 2**63),
+    FieldDescriptor.TYPE_UINT64: ("uint64", 0, 2**64),
 }
 
 
@@ -171,17 +171,17 @@ def _fill(message: Any, value: Any) -> None:
 def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
     """Return a scalar field's value as a 1-tuple, or `()` for an unknown enum name."""
     kind = "bytes"
-    if field.type == pool.TYPE_BYTES:
+    if field.type == FieldDescriptor.TYPE_BYTES:
         found = _BASE64.fullmatch(value) if isinstance(value, str) else None
         if found is not None and not (found[1] and len(value) % 4):
             digits = value.translate(_TO_STANDARD)
             with suppress(binascii.Error):  # Go counts line breaks when it checks the padding
                 return (b64decode(digits + ("==" if len(value) % 4 else "")),)
-    elif field.type == pool.TYPE_STRING:
+    elif field.type == FieldDescriptor.TYPE_STRING:
         kind = "string"
         if isinstance(value, str):
             return (value,)
-    elif field.type == pool.TYPE_BOOL:
+    elif field.type == FieldDescriptor.TYPE_BOOL:
         kind = "bool"
         if isinstance(value, bool):
             return (value,)
@@ -252,11 +252,11 @@ def _fields(message: Message) -> dict[str, Any]:
 def _json_value(field: Any, value: Any) -> Any:
     if field.message_type is not None:
         return _fields(value)
-    if field.type == pool.TYPE_BYTES:
+    if field.type == FieldDescriptor.TYPE_BYTES:
         return b64encode(value).decode()
-    if field.type in (pool.TYPE_INT64, pool.TYPE_UINT64):
+    if field.type in (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64):
         return str(value)
-    if field.type == pool.TYPE_ENUM:
+    if field.type == FieldDescriptor.TYPE_ENUM:
         entry = field.enum_type.values_by_number.get(value)
         return value if entry is None else entry.name
     return value
