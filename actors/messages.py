@@ -14,10 +14,10 @@ from dataclasses import field
 from enum import IntEnum
 from typing import Any
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 
 
-@message
+@frozen
 class Propose:
     """gateway -> raft-node: append one entry that holds a batch of `count` requests.
 
@@ -33,7 +33,7 @@ class Propose:
     operations: int = 0
 
 
-@message
+@frozen
 class ProposeChange:
     """gateway -> raft-node: append a membership change, if Raft allows one now.
 
@@ -45,7 +45,7 @@ class ProposeChange:
     data: bytes
 
 
-@message
+@frozen
 class ReadIndex:
     """gateway -> raft-node: confirm leadership for the reads of one event-loop iteration.
 
@@ -58,7 +58,7 @@ class ReadIndex:
     operations: int = 0
 
 
-@message
+@frozen
 class ReadStates:
     """raft-node -> gateway: leadership is confirmed for every ReadIndex up to and including `id`.
 
@@ -69,7 +69,7 @@ class ReadStates:
     index: int
 
 
-@message
+@frozen
 class Apply:
     """raft-node -> applier: apply these entries, which start at `first_index`.
 
@@ -88,7 +88,7 @@ class Apply:
     contested: bool = False
 
 
-@message
+@frozen
 class Applied:
     """applier -> gateway: the database has applied all entries up to `index`.
 
@@ -112,14 +112,14 @@ class Applied:
     auth: int = 0
 
 
-@message
+@frozen
 class AppliedTo:
     """applier -> raft-node: entries up to `index` are applied, so more may be sent."""
 
     index: int
 
 
-@message
+@frozen
 class Committed:
     """applier -> snapshotter: the SQLite WAL has grown to `log_bytes` at `applied_index`.
 
@@ -132,14 +132,14 @@ class Committed:
     at_once: bool = False
 
 
-@message
+@frozen
 class Checkpointed:
     """snapshotter -> applier: a passive checkpoint left `bytes_left` of the SQLite WAL uncopied."""
 
     bytes_left: int
 
 
-@message
+@frozen
 class Durable:
     """snapshotter -> raft-node: the database file is synced up to `applied_index` in `term`."""
 
@@ -147,7 +147,7 @@ class Durable:
     term: int
 
 
-@message
+@frozen
 class RetireSegment:
     """snapshotter -> raft-node: stop relying on a damaged segment of the Raft log."""
 
@@ -155,7 +155,7 @@ class RetireSegment:
     durable_index: int
 
 
-@message
+@frozen
 class CompactionScheduled:
     """applier -> compactor: history up to `revision` is compacted, and may be deleted from disk.
 
@@ -166,7 +166,7 @@ class CompactionScheduled:
     pruned_to: int
 
 
-@message
+@frozen
 class Prune:
     """compactor -> applier: delete at most `rows` rows of compacted history from the database.
 
@@ -178,7 +178,7 @@ class Prune:
     revision: int
 
 
-@message
+@frozen
 class Pruned:
     """applier -> compactor: one Prune is done; `finished` means that nothing is left to prune."""
 
@@ -188,7 +188,7 @@ class Pruned:
     finished: bool
 
 
-@message
+@frozen
 class Vacuum:
     """compactor -> applier: run one defragmentation step, between two batches of Raft entries.
 
@@ -209,14 +209,14 @@ class Vacuuming(IntEnum):
     WAITS = 4  # waiting for a checkpoint of the SQLite WAL
 
 
-@message
+@frozen
 class Vacuumed:
     """applier -> compactor: one Vacuum is done; `outcome` is a Vacuuming value."""
 
     outcome: int
 
 
-@message
+@frozen
 class Grant:
     """raft-node -> lessor, compactor: a leader lease for `term`, valid until `deadline_ns`.
 
@@ -232,7 +232,7 @@ class Grant:
     deadline_ns: int
 
 
-@message
+@frozen
 class PeerMessages:
     """raft-node, snapshotter, lessor, compactor -> transport: send `payloads[i]` to `to[i]`.
 
@@ -246,7 +246,7 @@ class PeerMessages:
     payloads: list[bytes]
 
 
-@message
+@frozen
 class PeerReceived:
     """transport -> raft-node, snapshotter, lessor, compactor: payloads that arrived from peers.
 
@@ -259,7 +259,7 @@ class PeerReceived:
     payloads: list[bytes]
 
 
-@message
+@frozen
 class PeerLinks:
     """transport -> raft-node: connections to other members have failed.
 
@@ -271,7 +271,7 @@ class PeerLinks:
     lost: list[int]
 
 
-@message
+@frozen
 class PeerPlaces:
     """transport -> raft-node: the addresses at which the peers' raft nodes can be dialled.
 
@@ -285,7 +285,7 @@ class PeerPlaces:
     are_secure: list[bool]
 
 
-@message
+@frozen
 class PeersChanged:
     """raft-node -> transport: the Raft log entry at `index` changes the cluster's membership.
 
@@ -295,7 +295,7 @@ class PeersChanged:
     index: int
 
 
-@message
+@frozen
 class TransferLeader:
     """gateway -> raft-node: transfer leadership to the member `to`.
 
@@ -305,7 +305,7 @@ class TransferLeader:
     to: int
 
 
-@message
+@frozen
 class SendSnapshot:
     """raft-node -> snapshotter: member `to` needs a snapshot; `payload` is Raft's MsgSnap.
 
@@ -316,7 +316,7 @@ class SendSnapshot:
     payload: bytes
 
 
-@message
+@frozen
 class SnapshotStatus:
     """snapshotter -> raft-node: the transfer of the snapshot at `index` to `to` has ended."""
 
@@ -325,7 +325,7 @@ class SnapshotStatus:
     ok: bool
 
 
-@message
+@frozen
 class SnapshotReceived:
     """snapshotter -> raft-node: a received snapshot is complete, verified and synced to disk.
 
@@ -336,7 +336,7 @@ class SnapshotReceived:
     payload: bytes
 
 
-@message
+@frozen
 class InstallSnapshot:
     """raft-node -> applier: replace the database with the snapshot at `index` and `term`.
 
@@ -347,7 +347,7 @@ class InstallSnapshot:
     term: int
 
 
-@message
+@frozen
 class LeaderIs:
     """raft-node -> gateway: the leader has changed (0 means none); resend pending requests."""
 
@@ -362,7 +362,7 @@ class LeaseKind(IntEnum):
     REMAINING = 2
 
 
-@message
+@frozen
 class LeaseFacts:
     """applier -> lessor: the changes to leases that entries up to `index` have made, in order.
 
@@ -378,7 +378,7 @@ class LeaseFacts:
     granted_indexes: list[int]
 
 
-@message
+@frozen
 class LeaseAsk:
     """gateway -> lessor: renew leases, or get their remaining TTLs.
 
@@ -392,7 +392,7 @@ class LeaseAsk:
     kinds: bytes
 
 
-@message
+@frozen
 class LeaseTold:
     """lessor -> gateway: the answers to LeaseAsk requests.
 
@@ -404,7 +404,7 @@ class LeaseTold:
     seconds: list[int]
 
 
-@message
+@frozen
 class Noise:
     """any -> any neighbour: filler that `troupectl fault flood` sends to load an actor."""
 
@@ -415,14 +415,14 @@ class Noise:
 # No actor sends these. Scripts, recordings and tests for earlier releases may still name them.
 
 
-@message
+@frozen
 class CommittedTo:
     """raft-node -> applier: retired, because Apply carries only committed entries."""
 
     index: int
 
 
-@message
+@frozen
 class TakeBack:
     """raft-node -> applier: retired, because Apply carries only committed entries."""
 

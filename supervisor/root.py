@@ -24,7 +24,7 @@ import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,7 +35,6 @@ from trouped.actors.runtime.base import RESTART_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import slotted
 from trouped.daemon.log_sink import LogSink
 from trouped.net.listen import stop_listening
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
@@ -90,7 +89,7 @@ ZYGOTE: Final = ChildSpec(
 )
 
 
-@slotted(kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Child:
     """The supervisor's bookkeeping for one child: its policy, pid, exit history and timers.
 
@@ -115,7 +114,7 @@ class Child:
     stuck_seconds: float = 0.0
 
 
-@slotted(kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class SupervisorEnvironment:
     """What the supervisor needs to run a member's actors, as prepared during startup.
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from pykka._envelope import Envelope
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.supervisor.pauses import PauseMeter
 from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.transport.local.mailbox import Tick
@@ -24,7 +24,7 @@ REST_SECONDS: Final = 0.5
 """The longest time between two Ticks."""
 
 
-@message
+@frozen
 class ChildExited:
     """A process was reaped. `status` is its waitpid status."""
 
@@ -32,7 +32,7 @@ class ChildExited:
     status: int
 
 
-@message
+@frozen
 class ChildForked:
     """The zygote has forked a child."""
 
@@ -41,14 +41,14 @@ class ChildForked:
     pid: int
 
 
-@message
+@frozen
 class LogWritten:
     """The children have written log output. `data` holds the bytes read from their log pipe."""
 
     data: bytes
 
 
-@message
+@frozen
 class StopRequested:
     """The supervisor received SIGTERM or SIGINT."""
 

@@ -8,9 +8,9 @@ failed child is restarted).
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.supervisor.intensity import RestartIntensity
 from trouped.supervisor.spec import ChildSpec
 
@@ -29,7 +29,7 @@ class Escalate:
     exit_code: int
 
 
-@slotted
+@dataclass(slots=True)
 class History:
     """One child's recent exits, which determine its backoff and its restart limit."""
 

@@ -22,10 +22,11 @@ restart whenever the supervisor itself has not run for more than a second.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from trouped.actors.shared.process_state import ProcessState
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.supervisor.runnable_time import RunnableClock, Thread, threads
 from trouped.supervisor.spec import ChildSpec
 from trouped.transport.shm.table import SharedTable, State
@@ -53,7 +54,7 @@ class Stuck:
     tag: int
 
 
-@slotted
+@dataclass(slots=True)
 class _Watched:
     process: ProcessState
     progress: int

@@ -14,13 +14,13 @@ expired snapshots, one at a time, until the claim fits.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.archiver.correction import Correction
 from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.standing import Standing
-from trouped.base.records import replaced
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import view_of
 from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_claim
@@ -101,7 +101,7 @@ class Takeover:
             self.awaited = "a majority to agree that the end of the backup is wrong"
         elif is_unanswered:
             self._correction.set_aside(bucket, head, difference)
-            return replaced(end, damage=WAS_SET_ASIDE)
+            return replace(end, damage=WAS_SET_ASIDE)
         return None
 
     def _wrong_result(

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgpack
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 
 _REQUEST: Final = 1
 _RESPONSE: Final = 2
@@ -32,7 +32,7 @@ class HashMessageError(ValueError):
     """A payload is not a valid hash request or response."""
 
 
-@message
+@frozen
 class PeerHashRequest:
     """Asks a peer for the hash of its history up to `revision` (0 for the newest).
 
@@ -50,7 +50,7 @@ class PeerHashRequest:
         return data
 
 
-@message
+@frozen
 class PeerHashResponse:
     """The response to the PeerHashRequest with the same `number`.
 

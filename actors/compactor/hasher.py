@@ -8,11 +8,11 @@ a comparison with a peer that has not reached that next compaction.
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
-from trouped.base.records import replaced
 from trouped.environment import env
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.db.database import exists
@@ -58,7 +58,7 @@ class Job:
                     return False
         except EtcdError as error:
             if error.status is COMPACTED and wanted.revision in self._cache:
-                self.response = replaced(self._cache[wanted.revision], number=wanted.number)
+                self.response = replace(self._cache[wanted.revision], number=wanted.number)
             self.end(Outcome.COMPACTED if error.status is COMPACTED else Outcome.FUTURE)
         return True
 

@@ -7,6 +7,7 @@ The volume is measured at every poll, because other programs change it too.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -19,7 +20,6 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.raft_state import RaftState
-from trouped.base.records import replaced
 from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.batch import Op
@@ -108,7 +108,7 @@ class SpaceManager:
             self._read_at = progress
             facts = self._read_facts(self._reader)
         database = self._directory / generation(self._directory)
-        self._facts = replaced(
+        self._facts = replace(
             facts,
             volume=measure(database, self._database_bytes, self._raft_log),
             is_disk_full=bool(applier.no_space),

@@ -19,11 +19,11 @@ addresses only while no standby is alive.
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
 from trouped.actors.shared.process_state import ProcessState
-from trouped.base.records import slotted
 from trouped.transport.shm.table import SharedTable, State
 
 SLACK_CONNECTIONS: Final = 4
@@ -33,7 +33,7 @@ HEARTBEAT_TIMEOUT_SECONDS: Final = 0.25  # a gateway that ignores clients this l
 STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways start first
 
 
-@slotted
+@dataclass(slots=True)
 class _Other:
     """Another gateway of this member, as observed in shared memory.
 

@@ -7,6 +7,7 @@ the chain of interceptors.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -41,7 +42,6 @@ from trouped.api.v3.kv import KvService
 from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.faults.verbs import ALARM_MARKER
 from trouped.net.grpc.connection import Method
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from trouped.actors.metrics.collector import MemberCollector
 
 
-@slotted
+@dataclass(slots=True)
 class Components:
     """The parts of a serving gateway that its message handlers and timers call."""
 

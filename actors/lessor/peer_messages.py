@@ -11,7 +11,7 @@ from typing import Final
 
 import msgpack
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 
 _REQUEST: Final = 1
 _RESPONSE: Final = 2
@@ -22,7 +22,7 @@ class LeasePeerError(ValueError):
     """A payload is not a valid lease request or response."""
 
 
-@message
+@frozen
 class LeaseRequest:
     """Keep-alive and time-to-live requests that a lessor forwards to the leader's lessor.
 
@@ -36,7 +36,7 @@ class LeaseRequest:
     kinds: bytes
 
 
-@message
+@frozen
 class LeaseResponse:
     """The answer to a LeaseRequest: the TTL in seconds for each forwarded request.
 

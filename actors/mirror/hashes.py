@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Final
 
 from trouped.actors.mirror.copier import Copier
@@ -15,7 +16,7 @@ from trouped.actors.mirror.steps import Steps
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import DivergedError
 from trouped.actors.source.replica import Replica
-from trouped.base.records import field_names, replaced
+from trouped.base.records import field_names
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
 from trouped.kv.migration.state import Comparison, Phase, Verb
@@ -63,7 +64,7 @@ class Hashes:
             found = Comparison(error=error.text)
         except TimeoutError:
             found = Comparison(error=TOO_SLOW)
-        found = replaced(found, number=number)
+        found = replace(found, number=number)
         await self._steps.take(Verb.COMPARED, *(getattr(found, n) for n in field_names(Comparison)))
         return found
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from trouped.actors.shared.peer_status import PeerStatus
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.policy.link_estimate import patience
 from trouped.raft.raw_node import RawNode
@@ -34,7 +34,7 @@ TRANSFER_SECONDS_MAX: Final = 0.5
 LEAVE_POLL_SECONDS: Final = 0.005
 
 
-@message
+@frozen
 class Leave:
     """A local message: the member is being stopped, and should transfer leadership first."""
 

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import msgpack
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.cluster import (
     Member,
     MemberChange,
@@ -72,7 +73,7 @@ class StoppedMember:
             past=applied.past,
             log_end=self._log_end,
             members={
-                one: replaced(known.get(one, Member(one)), is_learner=one in self._learners)
+                one: replace(known.get(one, Member(one)), is_learner=one in self._learners)
                 for one in sorted(self._voters | self._learners)
             },
         )

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -23,7 +24,6 @@ import zmq
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.net import tcp_info
 from trouped.transport.local.log import Logger
@@ -53,7 +53,7 @@ _CLOSED: Final = int(zmq.POLLIN)
 _WRITABLE_OR_CLOSED: Final = int(zmq.POLLIN | zmq.POLLOUT)
 
 
-@slotted
+@dataclass(slots=True)
 class _LaneState:
     """The outbound connection to one peer for one class of traffic, and its redial backoff.
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -29,7 +30,6 @@ from trouped.actors.peering.rolled_back import refuse_if_rolled_back, stop_as_ro
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import slotted
 from trouped.environment import env, external
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
@@ -56,7 +56,7 @@ SPACE_SECONDS: Final = 0.1
 """The pause between attempts to open the Raft log or the database while the disk is full."""
 
 
-@slotted
+@dataclass(slots=True)
 class Recovered:
     """The state from which a raft node starts: its ids, Raft log and applied index."""
 

@@ -11,12 +11,12 @@ A failed transfer is reported to Raft only after RETRY_SECONDS, because Raft the
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from trouped.actors.messages import SendSnapshot, SnapshotStatus
 from trouped.actors.peering.codec import encode_peer
-from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger
@@ -26,7 +26,7 @@ KEPT_BYTES_MAX: Final = 512 << 20
 RETRY_SECONDS: Final = 1.0
 
 
-@slotted
+@dataclass(slots=True)
 class _Kept:
     """The range of Raft log entries that the leader retains for a follower's snapshot.
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -21,7 +22,7 @@ from trouped.actors.runtime.instrumentation import SUSPENSION_TAG, Observer
 from trouped.actors.runtime.matching import Match
 from trouped.actors.runtime.tap import Listener, Seen, described
 from trouped.base.detail import Detail
-from trouped.base.records import message, slotted
+from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.raft.messages import PeerMessage
 from trouped.transport.local.context import ActorContext
@@ -40,12 +41,12 @@ STEP_START_SECONDS: Final = 3.0
 RESULTS_KEPT: Final = 4
 
 
-@message
+@frozen
 class Suspend:
     """A local message that makes the actor's thread wait in the debugger."""
 
 
-@slotted
+@dataclass(slots=True)
 class Input:
     """A message that has been read but not handled.
 

@@ -26,7 +26,7 @@ from trouped.actors.runtime.handler_faults import InjectedFaultError as Injected
 from trouped.actors.runtime.instrumentation import Observer
 from trouped.actors.runtime.matching import TYPES, Match, received_types
 from trouped.base.detail import Detail
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.environment import Event, env
 from trouped.faults.verbs import (
     DELAY_SECONDS_MAX,
@@ -96,7 +96,7 @@ def count_of(request: Mapping[str, Any]) -> int:
     return 0 if request.get("count") is None else int(number_of(request, "count", 1, FLOOD_MAX))
 
 
-@message
+@frozen
 class Fault:
     """A local message that makes the actor's own thread run the fault `verb` for `seconds`.
 

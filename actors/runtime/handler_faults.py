@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, Observer
 from trouped.actors.runtime.matching import Match
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.transport.local.fault_ledger import REPLACED, Entry
 
@@ -18,7 +18,7 @@ class InjectedFaultError(Exception):
     """Raised in an actor by the `crash` fault."""
 
 
-@slotted
+@dataclass(slots=True)
 class HandlerFault:
     """A fault that strikes one in `one_in` of the matching messages, at most `count` times."""
 

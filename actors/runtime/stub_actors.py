@@ -8,7 +8,7 @@ receives the actor's messages in order.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,7 @@ from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Noise
 from trouped.actors.runtime.instrumentation import CORRELATIONS
 from trouped.actors.wire import RETIRED, codec_for, kind, neighbours
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.environment import Environment, env, using
 from trouped.transport.local.streams import Links, Welcome
 from trouped.transport.shm.table import Cell, SharedTable, State
@@ -33,7 +33,7 @@ class Heard:
     at: float
 
 
-@slotted
+@dataclass(slots=True)
 class _Neighbour:
     links: Links
     have: int = 0

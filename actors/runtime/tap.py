@@ -26,7 +26,7 @@ from trouped.actors.peering.codec import LANES
 from trouped.actors.runtime.decoding import outline, relayed, type_name
 from trouped.actors.runtime.matching import RAFT_TYPES
 from trouped.base.detail import Detail
-from trouped.base.records import field_names, message
+from trouped.base.records import field_names, frozen
 from trouped.environment import env
 from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 
@@ -63,7 +63,7 @@ class Seen(NamedTuple):
     wait_ns: int | None
 
 
-@message
+@frozen
 class Slot:
     """The change of a shared slot, which a tap shows like a message from the slot's owner."""
 

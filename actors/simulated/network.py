@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 from collections import defaultdict, deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final
 
 from trouped.actors.simulated.scheduler import Scheduler
-from trouped.base.records import slotted
 
 RETRANSMIT_SECONDS: Final = 0.2
 TIMEOUT_SECONDS: Final = 1.5
@@ -18,7 +18,7 @@ TIMEOUT_SECONDS: Final = 1.5
 _READ_BYTES: Final = 1 << 16
 
 
-@slotted
+@dataclass(slots=True)
 class Link:
     """One direction between two machines. All their connections share its bandwidth."""
 

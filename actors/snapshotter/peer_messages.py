@@ -34,7 +34,7 @@ import msgpack
 from google_crc32c import value as crc32c
 
 from trouped.actors.peering.codec import PeerMessageError, decode_peer
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.raft.messages import MsgSnap
 from trouped.storage.maintenance.snapshot import CHECKSUM_BYTES
 from trouped.transport.local.codec import Codec
@@ -51,7 +51,7 @@ class TransferError(ValueError):
     """A message from a peer's snapshotter is malformed or unusable. The text gives the reason."""
 
 
-@message
+@frozen
 class Offer:
     """Sender to receiver: offers a snapshot file of `size` bytes with the SHA-256 `checksum`.
 
@@ -66,7 +66,7 @@ class Offer:
     has_page_checksums: bool = False
 
 
-@message
+@frozen
 class Accept:
     """Receiver to sender: start or resume sending the snapshot file at byte `offset`.
 
@@ -80,7 +80,7 @@ class Accept:
     knows_crc32c: bool = False
 
 
-@message
+@frozen
 class Chunk:
     """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32 or CRC-32C."""
 
@@ -92,7 +92,7 @@ class Chunk:
     """For each block, whether `data` leaves it out. The CRC covers those blocks too."""
 
 
-@message
+@frozen
 class Ack:
     """Receiver to sender: all bytes before `offset` have been received."""
 
@@ -102,7 +102,7 @@ class Ack:
     """As in Accept."""
 
 
-@message
+@frozen
 class Done:
     """Receiver to sender: the transfer has ended.
 

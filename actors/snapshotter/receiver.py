@@ -23,6 +23,7 @@ import errno
 import hashlib
 import os
 from collections.abc import Callable, Generator
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -40,7 +41,6 @@ from trouped.actors.snapshotter.peer_messages import (
     is_valid_chunk,
     validate_offer,
 )
-from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
 from trouped.storage.db.database import parse_file_name
@@ -66,7 +66,7 @@ WAITING_MAX: Final = 2
 DELIVER_RETRY_SECONDS: Final = 0.1
 
 
-@slotted(eq=False)
+@dataclass(slots=True, eq=False)
 class _Incoming:
     """The state of the snapshot transfer that is being received.
 
@@ -90,7 +90,7 @@ class _Incoming:
     verifying: Generator[None, None, None] | None = None
 
 
-@slotted
+@dataclass(slots=True)
 class ReceiverCounts:
     """Counters of the receiver's work, which the actor publishes as metrics."""
 

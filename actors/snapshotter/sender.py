@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Generator
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -47,7 +47,6 @@ from trouped.actors.snapshotter.peer_messages import (
     Message,
     Offer,
 )
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
@@ -77,7 +76,7 @@ STALLED_SECONDS_MAX: Final = 600.0
 Finished = Callable[[int, int, bool, str], None]
 
 
-@slotted(eq=False)
+@dataclass(slots=True, eq=False)
 class _Source:
     """An open snapshot, with the time and the volume's room at which it was opened."""
 
@@ -89,7 +88,7 @@ class _Source:
     is_spilling: bool = False
 
 
-@slotted(kw_only=True, eq=False)
+@dataclass(slots=True, kw_only=True, eq=False)
 class _Transfer:
     """The transfer of a snapshot to one peer. Invariant: `acked <= sent <= reached <= size`.
 
@@ -119,7 +118,7 @@ class _Transfer:
     pause: float = RETRY_SECONDS
 
 
-@slotted
+@dataclass(slots=True)
 class SenderCounts:
     """Counters of the sender's work, which the actor publishes as metrics."""
 

@@ -21,6 +21,7 @@ database does not list yet announce themselves (transport/peers/membership/annou
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -58,7 +59,6 @@ from trouped.actors.transport.identity import identity
 from trouped.actors.transport.joins import Joins
 from trouped.actors.transport.refusals import Refusals
 from trouped.actors.transport.state_check import ClusterFacts, StateCheck
-from trouped.base.records import replaced
 from trouped.environment import env
 from trouped.kv.rehash import REHASH_RELEASE
 from trouped.policy.egress import UNLIMITED, Trust
@@ -553,7 +553,7 @@ class Transport(Actor):
             self.log.warning("plaintext is allowed while a member may still run release 0.1")
         elif secure and tunnel.accepts_http_peers and not tunnel.keeps_plaintext:
             self.log.warning("plaintext is accepted while a member runs at an http:// peer URL")
-        return replaced(settings, descriptors=plain, tls=replaced(tunnel, run_dir=settings.run_dir))
+        return replace(settings, descriptors=plain, tls=replace(tunnel, run_dir=settings.run_dir))
 
     def _publish(self) -> None:
         """Write the peers' status and the traffic metrics to shared memory."""

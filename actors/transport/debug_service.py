@@ -20,8 +20,6 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.base.detail import Detail
 from trouped.base.redaction import redact_bytes
 from trouped.environment import env
-from trouped.faults.clients.injection import watch_alarm
-from trouped.faults.injector import inject_relayed
 from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.context import ActorContext
@@ -48,6 +46,9 @@ class DebugService:
 
     @cached_property
     def _queries(self) -> MemberQueries:
+        from trouped.faults.clients.injection import watch_alarm
+        from trouped.faults.injector import inject_relayed
+
         view = MemberView(self._context.run_dir, self._shm)
         return MemberQueries(view, fault=inject_relayed, watch_alarm=watch_alarm)
 

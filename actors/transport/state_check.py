@@ -8,6 +8,7 @@ writes until a majority agrees. The other actors learn the verdict through actor
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Set
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +17,6 @@ from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.actors.transport.state_proposals import StateProposals
-from trouped.base.records import frozen
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType
 from trouped.kv.rehash import REHASH_RELEASE
 from trouped.kv.store import NO_REHASH, Rehash
@@ -36,7 +36,7 @@ GRACE_PINGS: Final = 4
 """For how many rounds of pings two members that differ wait for a majority to decide."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
     """What a member knows about its cluster at an applied index."""
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
-from trouped.base.records import replaced
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.periods import STEP_MS, PeriodStart
@@ -60,7 +60,7 @@ class Dating:
             start = head.end if head else header.start
             record, offset_ms = self._begin(PeriodStart(header.sequence, start, *times), offset_ms)
             self._settles_ms = now_ms + SETTLED_MS
-        dated = [replaced(batch, time_ms=batch.time_ms + offset_ms) for batch in batches]
+        dated = [replace(batch, time_ms=batch.time_ms + offset_ms) for batch in batches]
         if record is not None:
             dated.insert(0, Batch(record.first_ms, Revisions(header.start.revision), ()))
         header = header._replace(time_ms=header.time_ms + offset_ms)

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 import apsw
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.replay import ReplayError, replay
 from trouped.kv.store import Progress
 from trouped.kv.writer import HistoryWriter
@@ -170,7 +171,7 @@ class Rebuild:
         store.save_alarms(())
         # A lease may have been renewed since its checkpoint, and segments do not record that.
         for lease in [lease for lease in load_leases(store) if lease.remaining_ttl]:
-            store.save_lease(replaced(lease, remaining_ttl=0))
+            store.save_lease(replace(lease, remaining_ttl=0))
         writer = HistoryWriter(store, progress.hash)
         try:
             for batch in self._batches():

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import accumulate, pairwise, product
 from typing import Final, NamedTuple
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.periods import PeriodStart
 from trouped.storage.archive.segment import Header, Position
@@ -41,7 +42,7 @@ def format_time(time_ms: int) -> str:
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
 
 
-@slotted(eq=False)
+@dataclass(slots=True, eq=False)
 class Period:
     """A run of segments with one clock. `first_ms` and `last_ms` include the correction."""
 

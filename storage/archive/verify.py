@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
-from trouped.base.records import replaced
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain
 from trouped.storage.archive.errors import DamagedError
@@ -30,7 +30,7 @@ def problems_of(
     for done, snapshot in enumerate(reversed(chain.snapshots)):
         if overall:
             overall(f"chain {chain.number}", done, len(chain.snapshots), "snapshots")
-        part = replaced(chain, snapshots=[snapshot], last_sequence=last)
+        part = replace(chain, snapshots=[snapshot], last_sequence=last)
         rebuild = Rebuild(bucket, part, Target(), report, meter)
         try:
             with scratch_database(rebuild, scratch):

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import LAST_INDEX, GapError, Mark, View, view_of
@@ -157,7 +158,7 @@ class ArchiveWriter:
         self._upload(head._replace(sequence=header.sequence, time_ms=time_ms, start=head.end), ())
         sequence = header.sequence + 1
         header = header._replace(sequence=sequence, chain=sequence if draft.gap else header.chain)
-        self._draft = replaced(draft, header=header)
+        self._draft = replace(draft, header=header)
 
     def _upload(self, header: Header, batches: Sequence[Batch]) -> tuple[Header, int]:
         """Date and store a segment. Return its header, and the step of the clock before it."""

@@ -7,10 +7,10 @@ must give way before only the reserve of policy/volume.py is left.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import replaced
 from trouped.policy.volume import Volume
 from trouped.storage.db.database import generation
 from trouped.storage.db.volume import available_bytes, measure
@@ -41,7 +41,7 @@ class Headroom:
         """Return whether a temporary file of this size would leave room for further writes."""
         # Retained segments of the Raft log are not worth giving up for this file.
         left = available_bytes(self._directory) - file_bytes
-        return replaced(self._measure(left), available_bytes=left).room_bytes >= 2 * MARGIN_BYTES
+        return replace(self._measure(left), available_bytes=left).room_bytes >= 2 * MARGIN_BYTES
 
     def is_exhausted(self) -> bool:
         """Return whether the backup must end, and free its space at once."""

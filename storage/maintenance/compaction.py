@@ -19,9 +19,10 @@ of time.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.store import REVISION_MAX, row_id
 from trouped.storage.db.row_search import row_array
 from trouped.storage.db.store import SqliteStore, meta
@@ -72,7 +73,7 @@ def prune_slice(
         store.rollback()
         raise
     store.commit()
-    return replaced(progress, finished=progress.finished and allowed == compact)
+    return replace(progress, finished=progress.finished and allowed == compact)
 
 
 def _prune(

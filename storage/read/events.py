@@ -13,9 +13,9 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
-from trouped.base.records import slotted
 from trouped.kv.auth.state import FRESH
 from trouped.kv.store import HistoryRow, row_id
 from trouped.storage.db.row_search import row_array
@@ -39,7 +39,7 @@ _SOME: Final = (
 )
 
 
-@slotted
+@dataclass(slots=True)
 class Slice:
     """History rows, and the state of the store in the transaction that read them."""
 

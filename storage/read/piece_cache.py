@@ -19,10 +19,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Generator
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from trouped.base.records import slotted
 from trouped.etcdpb.rpc_pb2 import RangeResponse
 from trouped.kv.encoding import encode_kvs
 from trouped.storage.read.windows import BATCH_BYTES, RangeCursor, changed_keys, read_keys
@@ -40,7 +40,7 @@ _Name = tuple[bytes, bool]
 """A piece's first key, and whether it has values."""
 
 
-@slotted
+@dataclass(slots=True)
 class _Piece:
     """The `count` keys that lie between the piece's first key and `stop` at `revision`."""
 

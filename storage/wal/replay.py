@@ -28,10 +28,9 @@ from __future__ import annotations
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
@@ -60,7 +59,7 @@ from trouped.storage.wal.segment import (
 from trouped.storage.wal.state import LogState
 
 
-@slotted
+@dataclass(slots=True)
 class Replay:
     """The state recovered from the Raft log. `entries` are those after the newest snapshot."""
 
@@ -72,7 +71,7 @@ class Replay:
     resumed: bool = False  # replay started at the resume position and skipped earlier records
 
 
-@slotted
+@dataclass(slots=True)
 class Tail:
     """The append position, just after the last valid record of the last segment."""
 
@@ -83,7 +82,7 @@ class Tail:
     begun: int  # number of that segment's first record
 
 
-@slotted
+@dataclass(slots=True)
 class _Found:
     """A segment file with a good header."""
 

@@ -17,10 +17,10 @@ from __future__ import annotations
 import errno
 import re
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalSpaceError, WalSyncError, WalWriteError
@@ -39,7 +39,7 @@ def segment_name(number: int, first_index: int) -> str:
     return f"{number:016x}-{first_index:016x}.wal"
 
 
-@slotted
+@dataclass(slots=True)
 class Segment:
     """An open segment file of the Raft log.
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +27,6 @@ from trouped.actors.compactor.hash_messages import (
 from trouped.actors.compactor.hasher import Hasher
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.raft_node.identity import identity
-from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
@@ -62,7 +62,7 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
     loop, log = PollLoop(), SupervisorLogger(sink)
     with peer_settings(config, listeners, log, member, cluster) as settings:
         kept_open = tuple(map(os.dup, settings.descriptors))
-        with closing(Peers(replaced(settings, descriptors=kept_open), loop, log)) as peers:
+        with closing(Peers(replace(settings, descriptors=kept_open), loop, log)) as peers:
             peers.origins.read = lambda: read_origin(Path(config.data_dir))
             _set_members(peers, database)
             urls = {link.member.id: link.member.urls for link in peers.links.values()}

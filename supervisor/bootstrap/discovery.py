@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import posixpath
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from trouped.base.records import replaced
 from trouped.base.redaction import HIDDEN
 from trouped.daemon.log_sink import LogSink
 from trouped.etcdpb import rpc_pb2 as pb
@@ -80,7 +80,7 @@ def join(config: Config, sink: LogSink) -> Config:
     if cluster.get(config.name) != own:
         text = f'discovery cluster {text} has another member with the name "{config.name}"'
         raise ConfigError.at_start(text)
-    return replaced(
+    return replace(
         config,
         initial_cluster=cluster,
         initial_cluster_text=text,

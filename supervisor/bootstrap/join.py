@@ -22,11 +22,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from trouped.actors.peering.joining import write_join_info
-from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
 from trouped.kv.identity import member_id
 from trouped.net.listen import BoundSocket
@@ -174,7 +174,7 @@ def peer_settings(
         tunnel = tunnel_settings(
             PeerTls(actor_config, log), actor_config, Path(config.data_dir), directory, secure
         )
-        yield replaced(settings, descriptors=plain, tls=tunnel)
+        yield replace(settings, descriptors=plain, tls=tunnel)
 
 
 class SupervisorLogger(Logger):

@@ -9,11 +9,11 @@ from __future__ import annotations
 import gc
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from trouped.actors.peering.joining import has_join_info, read_join_info, write_join_info
-from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.base.wait_log import REPEAT_SECONDS
 from trouped.daemon.log_sink import LogSink
@@ -64,7 +64,7 @@ def found_or_join(config: Config, listeners: Sequence[BoundSocket], sink: LogSin
         **{"local-member-id": f"{decision.member_id:x}", "cluster-id": f"{decision.cluster_id:x}"},
         members=[one.name or f"{one.id:x}" for one in members],
     )
-    return replaced(config, initial_cluster_state="existing")
+    return replace(config, initial_cluster_state="existing")
 
 
 def _check_database_unused(config: Config) -> None:

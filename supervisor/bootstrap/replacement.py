@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
-from trouped.base.records import replaced
 from trouped.base.wait_log import WaitLog
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
@@ -49,7 +49,7 @@ def replace_member(config: Config, listeners: Sequence[BoundSocket], sink: LogSi
             advice = "start with --manage-members to finish it"
             raise _refusal("cannot start", "this member's replacement was interrupted", advice)
         sink.log("warn", "moved this member's data aside", path=str(data.move()))
-        found_or_join(replaced(config, initial_cluster_state="existing"), listeners, sink)
+        found_or_join(replace(config, initial_cluster_state="existing"), listeners, sink)
         data.finish()
     except OSError as error:
         raise _refusal("cannot replace this member", str(error), "check the disk") from None

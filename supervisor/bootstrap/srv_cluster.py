@@ -7,8 +7,8 @@ the peers get placeholder names at first. Each peer publishes its real name once
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
-from trouped.base.records import replaced
 from trouped.net.srv_records import (
     Lookup,
     LookupFailedError,
@@ -48,7 +48,7 @@ def cluster_from_dns(
     cluster = parse_initial_cluster(text)
     if config.name not in cluster:
         raise _failed(f'cannot find local etcd member "{config.name}" in SRV records')
-    return replaced(config, initial_cluster=cluster, initial_cluster_text=text)
+    return replace(config, initial_cluster=cluster, initial_cluster_text=text)
 
 
 def _failed(text: str) -> ConfigError:

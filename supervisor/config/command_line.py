@@ -11,11 +11,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
 from trouped.base.flag import Flag, Kind
-from trouped.base.records import slotted
 from trouped.base.redaction import HIDDEN, redact_flag
 from trouped.net.go_syntax import quote
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
@@ -30,7 +29,7 @@ CONFLICT: Final = (
 )
 
 
-@slotted
+@dataclass(slots=True)
 class FlagValues:
     """The flag values read from the command line, the environment or the configuration file.
 

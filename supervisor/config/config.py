@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from trouped.api.auth.token_factory import key_check_of
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import field_names, frozen
+from trouped.base.records import field_names
 from trouped.base.settings import SETTINGS, Settings
 from trouped.net.urls import Url
 
@@ -16,7 +17,7 @@ Entries = tuple[tuple[str, dict[str, object]], ...]
 """Log entries, each as (message, fields)."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Config(Settings[Url]):
     """A member's settings as the supervisor sees them, with the messages from reading them."""
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import re
 import socket
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from trouped.base.flag import DEFAULT
-from trouped.base.records import replaced
 from trouped.net.go_syntax import HOUR, SECOND, duration_error, parse_duration
 from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_port
 from trouped.supervisor.config import host_limits
@@ -30,7 +30,7 @@ GATES_WITH_EFFECT: Final = frozenset(
 
 def complete(config: Config) -> Config:
     """Return `config`, which must already be validated, with its derived settings filled in."""
-    config = _with_default_host(replaced(config, **_replacements_for_zeros(config)))
+    config = _with_default_host(replace(config, **_replacements_for_zeros(config)))
     text = config.initial_cluster_text
     if config.name != DEFAULT_NAME and text == FLAGS["initial-cluster"].default:
         name = config.name or DEFAULT_NAME
@@ -47,12 +47,12 @@ def complete(config: Config) -> Config:
         data_dir = f"{config.name}.etcd"
         warnings += (("'data-dir' was empty; using default", {"data-dir": data_dir}),)
     if survivor := config.force_new_cluster_on:
-        config = replaced(config, force_new_cluster=survivor == config.name)
+        config = replace(config, force_new_cluster=survivor == config.name)
         if not config.force_new_cluster:
             warnings += (("--force-new-cluster-on names another member", {"name": survivor}),)
     cores = host_limits.usable_cores()
     gateways, standbys = _gateways(config.gateways, cores)
-    return replaced(
+    return replace(
         config,
         data_dir=data_dir,
         initial_cluster=cluster,
@@ -140,7 +140,7 @@ def _with_default_host(config: Config) -> Config:
         return config
     fields: dict[str, object] = {"host": found[0]}
     note = ("detected default host for advertise", fields)
-    return replaced(
+    return replace(
         config,
         initial_advertise_peer_urls=peers,
         advertise_client_urls=clients,

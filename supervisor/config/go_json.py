@@ -14,11 +14,11 @@ messages. The rules are:
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Final
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.supervisor.config.go_yaml import Node
 
 _BOUNDS: Final = {
@@ -51,7 +51,7 @@ class Struct:
     """
 
 
-@slotted
+@dataclass(slots=True)
 class Decoded:
     """The result of decoding. Values are keyed by dotted field path, like "client.secure.cert"."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import traceback
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -12,7 +13,6 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.main import run
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.simulated.scheduler import Killed
-from trouped.base.records import replaced
 from trouped.environment import using
 from trouped.supervisor.spawn.child import CRASH_EXIT_CODE
 from trouped.transport.local.context import ActorContext
@@ -30,7 +30,7 @@ class VirtualProcess:
         self._world = world
         self._context = context
         sockets = {purpose: tuple(map(os.dup, fds)) for purpose, fds in context.sockets.items()}
-        main = partial(run, actor_class, replaced(context, sockets=sockets))
+        main = partial(run, actor_class, replace(context, sockets=sockets))
         machine = world.scheduler.thread.process.machine
         self._process = world.scheduler.spawn(context.name, machine, main)
         self._process.at_exit[self] = lambda: os.write(context.log_fd, self.trace().encode())

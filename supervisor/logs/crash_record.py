@@ -5,9 +5,9 @@ The supervisor builds the child's crash report from this record.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
-from trouped.base.records import frozen
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
 
@@ -15,7 +15,7 @@ REPORTS_MAX: Final = 20
 """The number of crash reports that are kept on disk."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ExitRecord:
     """A child's exit: its pid, the reason, its recent restarts, and the supervisor's decision.
 

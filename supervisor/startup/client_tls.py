@@ -11,11 +11,11 @@ import os
 import ssl
 import time
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from trouped.base.records import replaced
 from trouped.net.tls.certificate_warnings import warnings_for
 from trouped.net.tls.certificates import (
     CertificateError,
@@ -52,7 +52,7 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
         else:
             urls = config.listen_client_urls + config.listen_client_http_urls
             cert, key = own_certificate(config, sink, "client", urls)
-            config = replaced(config, cert_file=cert, key_file=key)
+            config = replace(config, cert_file=cert, key_file=key)
     try:
         _check(config)
     except CertificateError as error:

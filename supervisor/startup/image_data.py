@@ -6,10 +6,10 @@ Those images keep their data in other places by default, and their users mount v
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import replaced
 from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.data_directory import check_data_dir
@@ -41,4 +41,4 @@ def on_mounted_volume(config: Config, sink: LogSink, root: Path = Path("/")) -> 
         return config
     data_dir = str((used or mounted)[0])
     sink.log("info", "keeping the data on the mounted volume", **{"data-dir": data_dir})
-    return replaced(config, data_dir=data_dir)
+    return replace(config, data_dir=data_dir)

@@ -6,12 +6,12 @@ back to plaintext with peers that do not support TLS.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, mark
 from trouped.actors.peering.tls import settings_of
-from trouped.base.records import replaced
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
     CertificateError,
@@ -36,12 +36,12 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
     if config.peer_auto_tls:
         if config.peer_cert_file or config.peer_key_file:
             sink.log("warn", "ignoring peer auto TLS since certs given")
-            config = replaced(config, peer_auto_tls=False)
+            config = replace(config, peer_auto_tls=False)
         else:
             cert, key = own_certificate(config, sink, "peer", config.listen_peer_urls)
             made = {"peer_cert_file": cert, "peer_key_file": key}
             shown = {"peer_client_cert_file": cert, "peer_client_key_file": key}
-            config = replaced(config, **made, **shown)
+            config = replace(config, **made, **shown)
     described = (
         f"cert = {config.peer_cert_file}, key = {config.peer_key_file}, "
         f"client-cert={config.peer_client_cert_file}, client-key={config.peer_client_key_file}, "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,7 +13,6 @@ from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.api.auth.root_password import read_root_password
 from trouped.base.image import IN_CONTAINER
-from trouped.base.records import replaced
 from trouped.base.start_error import StartError
 from trouped.base.wait_log import WaitLog
 from trouped.daemon.limits import raise_descriptor_limit
@@ -192,7 +192,7 @@ def _replace(config: Config, sink: LogSink, bound: dict[str, list[BoundSocket]])
             entry.socket.close()
     replace_member(_with_certificates(config, sink, initialized=True), bound.get("peer", ()), sink)
     bound.update(_bind(config, *CLIENT_PURPOSES))
-    return replaced(config, initial_cluster_state="existing")
+    return replace(config, initial_cluster_state="existing")
 
 
 def _prepare(
@@ -220,7 +220,7 @@ def _prepare(
             config = _find_cluster(config, sink, bound.get("peer", ()))
         _rule_out_fallback(config)
     remember_flags(config, sink, initialized=initialized)
-    return replaced(config, force_new_cluster=is_forced), initialized
+    return replace(config, force_new_cluster=is_forced), initialized
 
 
 def _open_audit_log(config: Config) -> AuditWriter | None:

@@ -9,6 +9,7 @@ its data, nor joins a cluster with another token, and a survey never overrules a
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +19,6 @@ import msgpack
 from tests.fuzz.choices import Choices
 from tests.fuzz.structures import edited
 from tests.support.policy.joining import DEAD, HEALTHY, TOKEN, state, steps
-from trouped.base.records import replaced
 from trouped.kv.cluster import (
     Member,
     MemberChange,
@@ -50,7 +50,7 @@ PEERS: Final = (
     HEALTHY,
     DEAD,
     Peer(None, 3.0, release=0, applied_index=0),
-    replaced(HEALTHY, release=2),
+    replace(HEALTHY, release=2),
 )
 
 
@@ -71,7 +71,7 @@ class Cluster:
 
     def answer(self, name: str, request: JoinRequest, now: float) -> JoinReport:
         own = MEMBER_IDS[name]
-        view = replaced(
+        view = replace(
             state(own, *self.members.values(), past=self.past, leader=self.leader),
             peers={one: self.peers.get(one, DEAD) for one in self.members if one != own},
             cluster_id=CLUSTER_ID,

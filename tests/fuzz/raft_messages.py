@@ -18,6 +18,7 @@ it. MsgSnap is never forged, because `read_peer` refuses it: it arrives only wit
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -25,7 +26,6 @@ from typing import Any, Final
 from tests.fuzz.choices import Choices
 from tests.support.raft.network import ELECTION_TICK, Network, Server
 from trouped.actors.peering.codec import decode_peer, encode_peer, read_peer
-from trouped.base.records import replaced
 from trouped.raft.conf_change import ConfChange, ConfChangeType
 from trouped.raft.errors import InvariantError, ProposalDroppedError, StepPeerNotFoundError
 from trouped.raft.messages import CAMPAIGN_TRANSFER, PEER_MESSAGES, MsgSnap
@@ -152,7 +152,7 @@ def _forged(choices: Choices, server: Server, sender: int) -> Any:
     }
     kind = choices.pick(FORGED)
     message = kind(server.id, choices.below(6) if choices.one_in(8) else sender, term)
-    return replaced(message, **{n: make() for n, make in fields.items() if hasattr(message, n)})
+    return replace(message, **{n: make() for n, make in fields.items() if hasattr(message, n)})
 
 
 def _local_event(choices: Choices, cluster: Cluster, server: Server, peer: int) -> None:

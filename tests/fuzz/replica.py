@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -15,7 +16,6 @@ import msgpack
 
 from tests.support.api.backend import Backend
 from tests.support.kv.driver import MemoryDriver, SqliteDriver, finish
-from trouped.base.records import replaced
 from trouped.kv.batch import Caller, Op, encode_batch
 from trouped.kv.cluster import (
     Member,
@@ -190,7 +190,7 @@ class Replica(Backend):
 
     def change_members(self, call: Any, kind: Any, member: Any, done: Any) -> None:
         if kind == "add":
-            member = replaced(member, id=member_id(member.peer_urls, "", 0))
+            member = replace(member, id=member_id(member.peer_urls, "", 0))
         change, state = MemberChange(kind, member), self.database.store.load()
         try:
             check_member_change(state.members, state.past, change, learners_max=1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,7 +15,6 @@ from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.runtime.main import run
 from trouped.actors.simulated.scheduler import Killed
-from trouped.base.records import replaced
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
 from trouped.supervisor.bootstrap.replacement import replace_member
@@ -39,7 +39,7 @@ class Supervisor:
         self._member, self._scheduler = member, member.world.scheduler
         self._run_dir, self._log_fd = run_dir, log_fd
         self.log = Logger(log_fd, "root").write  # it is its own LogSink
-        self._config = replaced(parse(flags, {}), cores=2)
+        self._config = replace(parse(flags, {}), cores=2)
         self._specs = children_of(self._config)
         names = ["root", *(spec.name for spec in self._specs)]
         self.shm = SharedTable(run_dir / SHM_FILE, create=names)
@@ -92,7 +92,7 @@ class Supervisor:
         lift_if_whole(config, self)
         if is_replaced := is_quarantined(config):
             replace_member(config, (), self)
-            config = replaced(config, initial_cluster_state="existing")
+            config = replace(config, initial_cluster_state="existing")
             self._member.forget_data()
             self._member.world.note("member replaced itself", self._member)
         self._config, _ = _prepare(config, self, {}, has_joined=is_replaced)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import frozen
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ActorContext:
     """Everything that an actor's `main` receives from the supervisor.
 

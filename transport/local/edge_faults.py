@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, Literal
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 
 Verb = Literal["drop", "duplicate", "delay", "reorder"]
 VERBS: Final = ("drop", "duplicate", "delay", "reorder")
@@ -41,7 +42,7 @@ class Rule:
     claim: Callable[[], bool] = lambda: True
 
 
-@slotted
+@dataclass(slots=True)
 class _Held:
     due: float
     stream: int

@@ -30,7 +30,7 @@ from typing import Any, Final, cast
 import zmq
 from pykka._envelope import Envelope
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.transport.local.streams import Links
 
@@ -43,7 +43,7 @@ _INTERESTS: Final = {
 }
 
 
-@message
+@frozen
 class Flush:
     """Tells an actor that a batch of messages has ended, so it should commit and send.
 
@@ -51,7 +51,7 @@ class Flush:
     """
 
 
-@message
+@frozen
 class Tick:
     """A timer message; `now` is CLOCK_MONOTONIC in seconds. Never crosses a process boundary."""
 

@@ -39,7 +39,7 @@ from typing import Any, Final
 import zmq
 from msgpack import Packer, unpackb
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
@@ -71,7 +71,7 @@ CHECK_SECONDS: Final = 1.0
 STALLED_CHECKS: Final = 4
 
 
-@message
+@frozen
 class Hello:
     """An actor's request that another actor start a new message stream to it.
 
@@ -86,7 +86,7 @@ class Hello:
     have: int
 
 
-@message
+@frozen
 class Welcome:
     """The first message of every stream between two actors, sent in reply to a Hello request.
 

@@ -14,12 +14,12 @@ import re
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
 import zmq
 
-from trouped.base.records import slotted
 from trouped.environment import Thread, env
 
 RETRY_LOOKUP_SECONDS: Final = 1.0
@@ -154,7 +154,7 @@ def adopt(socket_: zmq.Socket[bytes], descriptors: Sequence[int]) -> None:
     socket_.setsockopt(zmq.USE_FD, -1)
 
 
-@slotted
+@dataclass(slots=True)
 class _Host:
     """The cached addresses of a host name. `next_lookup` (CLOCK_MONOTONIC) rate-limits lookups."""
 

@@ -14,8 +14,8 @@ outlast a restart of either. Without faults, the only overhead is a check that t
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import field
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from trouped.base.records import frozen
@@ -50,7 +50,7 @@ class Fault:
     drop_ratio: float = 0.0
     duplicate_ratio: float = 0.0
     bytes_per_second: int = 0
-    entries: Mapping[str, _Injected] = MappingProxyType({})
+    entries: Mapping[str, _Injected] = field(default_factory=dict)
 
     def copies_to_send(self) -> int:
         """Return how often to send the next message: 0, 1 or 2 times. Counts the hits."""

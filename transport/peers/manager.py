@@ -34,13 +34,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
 import zmq
 
 from trouped.base.log_limit import LogLimit
-from trouped.base.records import slotted
 from trouped.environment import env
 from trouped.kv.migration.state import MIGRATION_RELEASE
 from trouped.kv.version import RELEASE, VERSION
@@ -95,7 +95,7 @@ NO_MEMBERS: Final[Mapping[int, tuple[str, ...]]] = MappingProxyType({})
 _RAFT_LANES: Final = (Lane.CONTROL, Lane.APPEND)
 
 
-@slotted
+@dataclass(slots=True)
 class Received:
     """Payloads received from peers in arrival order, as parallel lists."""
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.policy.link_estimate import patience
 
 DIRECT_LINKS_FACTOR: Final = 10
@@ -27,7 +28,7 @@ class Timing:
 
     def at(self, round_trip_seconds: float) -> Timing:
         """Return the timeouts for a link with this round trip."""
-        return replaced(self, round_trip_seconds=round_trip_seconds)
+        return replace(self, round_trip_seconds=round_trip_seconds)
 
     def extended_ms(self, milliseconds: int) -> int:
         """Extend a timeout that suits a local network for this link."""

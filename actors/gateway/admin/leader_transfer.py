@@ -7,17 +7,17 @@ shared memory, and answers the call once the requested member is the leader.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from trouped.actors.messages import TransferLeader
 from trouped.actors.shared.member_status import SharedMemberStatus
-from trouped.base.records import slotted
 from trouped.etcdpb.rpc_pb2 import MoveLeaderResponse
 from trouped.kv.errors import NOT_LEADER, TIMEOUT_LEADER_TRANSFER
 from trouped.net.grpc.connection import Call
 from trouped.transport.local.log import Logger
 
 
-@slotted
+@dataclass(slots=True)
 class _Transfer:
     call: Call
     target: int

@@ -20,6 +20,7 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
@@ -28,7 +29,6 @@ from trouped.actors.messages import ProposeChange
 from trouped.actors.peering.member_proposals import proposal_for
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Waiter
-from trouped.base.records import replaced, slotted
 from trouped.environment import env
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change
 from trouped.kv.errors import LEARNER_NOT_READY, EtcdError, Status
@@ -41,7 +41,7 @@ READY_SECONDS: Final = 1.0
 UNCHECKED: Final = -1
 
 
-@slotted
+@dataclass(slots=True)
 class _Waiting:
     """A pending membership change and the call that requested it.
 
@@ -97,7 +97,7 @@ class MemberChanges:
         Once the change has been applied, `done(members, member)` is called to answer the call.
         """
         if kind == "add":
-            member = replaced(member, id=member_id(member.peer_urls, "", int(env.time())))
+            member = replace(member, id=member_id(member.peer_urls, "", int(env.time())))
         request = env.random().getrandbits(63) | 1
         change = MemberChange(kind, member, request, after=UNCHECKED)
         if self._strict:
@@ -130,7 +130,7 @@ class MemberChanges:
             check_learner(status.peers.index_of(change.member.id), status.committed_index)
         if self._strict:
             self._check_quorum(view, change)
-        return replaced(change, after=past.newest)
+        return replace(change, after=past.newest)
 
     def _check_quorum(self, view: View, change: MemberChange) -> None:
         now, own = env.monotonic(), self._status.member_id

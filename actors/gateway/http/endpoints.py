@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +25,6 @@ from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
-from trouped.base.records import replaced
 from trouped.kv.version import VERSION
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
@@ -139,7 +139,7 @@ class MemberEndpoints:
             response = Response(200, exposition(self._collector()), _METRICS_TYPE, closes=closes)
             if request.accepts_gzip:
                 body = zlib.compress(response.body, level=1, wbits=31)
-                response = replaced(response, body=body, headers=_GZIP)
+                response = replace(response, body=body, headers=_GZIP)
             request.reply(response)
             self._count(GatewayMetric.SCRAPES)
 

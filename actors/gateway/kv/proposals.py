@@ -21,12 +21,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from trouped.actors.gateway.kv.write_queue import Queued, Receiver, WriteQueue
 from trouped.actors.messages import Propose
 from trouped.actors.runtime.batching import BatchWindow
-from trouped.base.records import slotted
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
 from trouped.kv.errors import (
     ANSWERED_ALREADY,
@@ -59,7 +59,7 @@ class SessionClosedError(Exception):
     """
 
 
-@slotted
+@dataclass(slots=True)
 class _Batch:
     message: Propose
     answers: Sequence[Receiver]

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -29,7 +29,6 @@ from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.runtime.batching import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.api.backend import W, Waiter
-from trouped.base.records import slotted
 from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, Status
 from trouped.kv.operations import Operation
 from trouped.net.client_names import client_of_first, connection_of
@@ -52,7 +51,7 @@ NAMED_MAX: Final = 8
 """The most reads of one ReadIndex batch whose kind (range, txn, ...) the flight recorder notes."""
 
 
-@slotted
+@dataclass(slots=True)
 class _Round:
     id: int
     reads: list[Read]
@@ -62,7 +61,7 @@ class _Round:
     """The read index that the raft node has confirmed."""
 
 
-@slotted
+@dataclass(slots=True)
 class Reads:
     """The pending reads of one gateway. It uses no socket.
 

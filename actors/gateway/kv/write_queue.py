@@ -7,12 +7,12 @@ urgent: they queue apart from their connection's other writes, and are accepted 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from trouped.actors.gateway.kv.write_cost import cost_of
 from trouped.api.backend import Answer
-from trouped.base.records import slotted
 from trouped.kv.batch import Op
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS
 from trouped.net.client_names import client_of, connection_of
@@ -28,7 +28,7 @@ QUANTUM: Final = 32 * REQUEST_COST
 URGENT: Final = frozenset((Op.LEASE_REVOKE,))
 
 
-@slotted
+@dataclass(slots=True)
 class Arrival:
     """The time from which the requests queued between two calls of `take_overdue` count their age.
 

@@ -8,9 +8,8 @@ acknowledges: an index in the Raft log, or the sequence number of a read.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
+from dataclasses import dataclass
 from typing import Final
-
-from trouped.base.records import slotted
 
 TOLERANCE: Final = 2.0
 """A follower that is contacted anyway may be this much slower, since it costs no message."""
@@ -20,7 +19,7 @@ MEASURED_SECONDS_MAX: Final = 1.0
 """Longer response times count as this long, so that an outage is soon forgotten."""
 
 
-@slotted
+@dataclass(slots=True)
 class _Timing:
     """A follower's average response time, and the request that is being timed, if any."""
 

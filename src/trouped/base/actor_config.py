@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
-from trouped.base.records import field_names, frozen
+from trouped.base.records import field_names
 from trouped.base.settings import Settings
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ActorConfig(Settings[str]):
     """A member's settings as actors see them.
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
 from typing import Annotated, Any, Final, TypeVar
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 
 C = TypeVar("C")
 U = TypeVar("U")
@@ -114,7 +115,7 @@ def collect_flags(table: dict[str, Flag]) -> Callable[[type[C]], type[C]]:
                 stem = field.removesuffix("_ms").removesuffix("_seconds").removesuffix("_years")
                 name = flag.name or stem.replace("_", "-")
                 kind = _PLAIN.get(annotation) or annotation.__metadata__[0]
-                table[name] = replaced(flag, name=name, field=field, kind=kind)
+                table[name] = replace(flag, name=name, field=field, kind=kind)
         return cls
 
     return collect

@@ -9,6 +9,7 @@ in the supervisor and in every actor. flag.py lists the types and the options of
 # ruff: noqa: PIE794 - `flag` is bound again for each section
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final, Generic
 
 from trouped.base.flag import (
@@ -28,7 +29,6 @@ from trouped.base.flag import (
     collect_flags,
     section,
 )
-from trouped.base.records import frozen
 
 _PEER_URL, _CLIENT_URL = "http://localhost:2380", "http://localhost:2379"
 _ROTATION = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
@@ -39,7 +39,7 @@ SETTINGS: Final[dict[str, Flag]] = {}
 """The flags that the class below declares, by name."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)
 @collect_flags(SETTINGS)
 class Settings(Generic[U]):
     """The fields that the supervisor's `Config` and the actors' `ActorConfig` have in common.

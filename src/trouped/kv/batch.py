@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgpack
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 
 FIXARRAY: Final = 0x90
 """The high bits of the byte that begins a msgpack array of up to 15 fields."""
@@ -86,7 +86,7 @@ class BatchDecodeError(ValueError):
     """The data of an entry is not a batch."""
 
 
-@message
+@frozen
 class Batch:
     """The decoded payload of a Raft entry: requests that one gateway proposed together.
 

@@ -16,11 +16,12 @@ client, looks for its request id there to learn that its change was applied.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final, Literal, TypeAlias
 
 import msgpack
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.errors import (
     MEMBER_EXIST,
     MEMBER_NOT_ENOUGH_STARTED,
@@ -164,9 +165,9 @@ def change_members(members: dict[int, Member], change: MemberChange) -> Member |
     elif known is None:
         return None
     elif change.kind == "update":
-        now = replaced(known, peer_urls=member.peer_urls)
+        now = replace(known, peer_urls=member.peer_urls)
     else:
-        now = replaced(known, is_learner=False)
+        now = replace(known, is_learner=False)
     members[member.id] = now
     return now
 

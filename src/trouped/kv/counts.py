@@ -5,10 +5,10 @@ As in etcd, they count operations rather than requests: a txn with three puts co
 
 from __future__ import annotations
 
-from trouped.base.records import slotted
+from dataclasses import dataclass
 
 
-@slotted
+@dataclass(slots=True)
 class Counts:
     """Counts the operations applied, including rolled-back ones.
 

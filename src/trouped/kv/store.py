@@ -12,10 +12,10 @@ reads; `rollback` discards them.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
 from trouped.raft.state import ConfState
@@ -105,7 +105,7 @@ def row_id(revision: int, sub: int = 0) -> int:
     return revision << SUB_BITS | sub
 
 
-@slotted
+@dataclass(slots=True)
 class Progress:
     """The state machine's position: last applied Raft entry, revision and compact revision.
 
@@ -120,7 +120,7 @@ class Progress:
     hash: int = 0
 
 
-@slotted
+@dataclass(slots=True)
 class Session:
     """The state by which one gateway's retried requests are deduplicated (see session.py).
 
@@ -163,7 +163,7 @@ class Rehash(NamedTuple):
 NO_REHASH: Final = Rehash()
 
 
-@slotted
+@dataclass(slots=True)
 class State:
     """The replicated metadata that the state machine keeps in memory as well as in the store.
 

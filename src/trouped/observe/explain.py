@@ -12,10 +12,9 @@ and cover about the last hundred batches of requests.
 from __future__ import annotations
 
 import time
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from trouped.base.records import frozen
 from trouped.kv.operations import operation_names
 from trouped.observe.explain_causes import CauseFinder, verdict
 from trouped.observe.explain_records import RecordIndex
@@ -30,7 +29,7 @@ IN_FLIGHT_NS: Final = 250_000_000
 SLOWEST_OF_A_KIND: Final = 10
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
     """The latency breakdown of one batch of writes, or of one ReadIndex request.
 

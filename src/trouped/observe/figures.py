@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import threading
 import time
+from dataclasses import replace
 from typing import Any, Final, cast
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.observe import edges, peers, top
 from trouped.observe.health.members import Member
 from trouped.observe.health.model import diagnose_member
@@ -234,7 +235,7 @@ def _untraced(view: MemberView, sample: Sample) -> Sample:
     """Count only a signal as a freeze. A tracer stops a process briefly at each system call."""
     if sample.state != FROZEN or _process_state(sample.pid) == "T":
         return sample
-    return replaced(sample, state=view.state(sample.name))
+    return replace(sample, state=view.state(sample.name))
 
 
 def _process_state(pid: int) -> str:

@@ -11,6 +11,7 @@ import json
 import os
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,7 +37,7 @@ class ObserveError(Exception):
     """A member cannot be observed, or has rejected a request. The message is meant for the user."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
     """One actor's state and counters at one moment. Counters run from the member's start.
 

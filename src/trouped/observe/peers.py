@@ -7,14 +7,14 @@ status page show these figures.
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 from typing import Any
 
-from trouped.base.records import frozen
 from trouped.observe.member_view import MemberView
 from trouped.transport.shm.table import text_of
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PeerSample:
     """The state and traffic counters of this member's connections to one peer, over all actors.
 

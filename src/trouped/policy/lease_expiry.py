@@ -32,10 +32,10 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final, Protocol
 
-from trouped.base.records import slotted
 from trouped.kv.store import Lease
 
 SECOND_NS: Final = 1_000_000_000
@@ -59,7 +59,7 @@ HEAP_ITEMS_EXAMINED: Final = 255
 _EXPIRY: Final = attrgetter("expiry")
 
 
-@slotted(eq=False)
+@dataclass(slots=True, eq=False)
 class Clock:
     """The expiry timer for one lease, kept by the leader's lessor.
 

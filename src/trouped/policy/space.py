@@ -25,10 +25,10 @@ The policy reads no clock: the caller passes the time of a `SteadyClock`, in sec
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
-from trouped.base.records import frozen, slotted
 from trouped.policy.volume import Volume
 from trouped.policy.window import Window
 
@@ -58,7 +58,7 @@ VERSION_OVERHEAD_BYTES: Final = 32
 _AMPLE: Final = Volume()
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """One member's state. `used_bytes` is what counts against the quota."""
 
@@ -81,7 +81,7 @@ class Facts:
     """The IDs for which a NOSPACE alarm is raised."""
 
 
-@slotted
+@dataclass(slots=True)
 class Actions:
     """What the member must do now."""
 

@@ -10,9 +10,8 @@ other programs may share the volume, and it may be resized.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
-
-from trouped.base.records import frozen
 
 RESERVE_BYTES_MIN: Final = 4 << 20
 RESERVE_BYTES_MAX: Final = 128 << 20
@@ -25,7 +24,7 @@ PARTS: Final = 8
 """The reserve, the SQLite WAL and the writes in flight each get one part in this many."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Volume:
     """A measurement of the volume that holds a database. The defaults describe ample space."""
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.base.varint import varint
 from trouped.raft.state import EntryType
 
@@ -49,7 +49,7 @@ class ConfChangeTransition(IntEnum):
         return "ConfChangeTransition" + "".join(w.capitalize() for w in self.name.split("_"))
 
 
-@message
+@frozen
 class ConfChangeSingle:
     """One operation of a configuration change, such as adding or removing one node.
 
@@ -61,7 +61,7 @@ class ConfChangeSingle:
     node_id: int
 
 
-@message
+@frozen
 class ConfChange:
     """A change of a single member (raftpb.ConfChange). `id` is opaque to Raft."""
 
@@ -71,7 +71,7 @@ class ConfChange:
     id: int = 0
 
 
-@message
+@frozen
 class ConfChangeV2:
     """A change of any number of members (raftpb.ConfChangeV2)."""
 

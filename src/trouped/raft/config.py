@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, TypeAlias
 
-from trouped.base.records import slotted
 from trouped.raft.errors import ConfigError
 from trouped.raft.messages import NONE
 from trouped.raft.size import NO_LIMIT
@@ -40,21 +40,21 @@ class ReadOnlyOption(IntEnum):
 LEASE_BASED: Final = ReadOnlyOption.LEASE_BASED
 
 
-@slotted
+@dataclass(slots=True)
 class StoredState:
     """What a node starts from. Everything is empty for a new member."""
 
-    hard_state: HardState = HardState()
-    snapshot: Snapshot = Snapshot()
+    hard_state: HardState = field(default_factory=HardState)
+    snapshot: Snapshot = field(default_factory=Snapshot)
     entries: Sequence[Entry] = ()
     """The entries that follow the snapshot."""
     applied: int = 0
     """The last applied index. It may exceed HardState.commit, but not the last log index."""
-    conf_state: ConfState = ConfState()
+    conf_state: ConfState = field(default_factory=ConfState)
     """The configuration at the applied index."""
 
 
-@slotted(kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Config:
     """The settings of one Raft node. `validate` replaces a limit of 0 with NO_LIMIT."""
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from trouped.base.records import replaced
+from dataclasses import replace
+
 from trouped.raft import membership
 from trouped.raft.config import DEBUG, ERROR, INFO, LEASE_BASED, WARN
 from trouped.raft.describe import describe_conf_state
@@ -104,7 +105,7 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
     if message.from_ == NONE:
         r.send(MsgReadIndex(r.lead, r.id, 0, message.context, r.term, r.read_only.heard))
     else:
-        r.send(replaced(message, to=r.lead))
+        r.send(replace(message, to=r.lead))
 
 
 def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.raft.state import Entry, Snapshot
 
 NONE: Final = 0
@@ -26,7 +26,7 @@ It makes a voter consider the request even if the voter has recently heard from 
 """
 
 
-@message
+@frozen
 class MsgHup:
     """A message from the node to itself, which makes it start an election."""
 
@@ -35,7 +35,7 @@ class MsgHup:
     term: int
 
 
-@message
+@frozen
 class MsgBeat:
     """A message from the leader to itself: the heartbeat interval has passed."""
 
@@ -44,7 +44,7 @@ class MsgBeat:
     term: int
 
 
-@message
+@frozen
 class MsgCheckQuorum:
     """A periodic message from the leader to itself, which makes it check that it has a quorum.
 
@@ -56,7 +56,7 @@ class MsgCheckQuorum:
     term: int
 
 
-@message
+@frozen
 class MsgProp:
     """A proposal to append `entries`. Followers forward it; the leader sets term and index."""
 
@@ -66,7 +66,7 @@ class MsgProp:
     entries: tuple[Entry, ...] = ()
 
 
-@message
+@frozen
 class MsgApp:
     """AppendEntries: `entries` follow the entry at `index`, which has term `log_term`.
 
@@ -82,7 +82,7 @@ class MsgApp:
     commit: int = 0
 
 
-@message
+@frozen
 class MsgAppResp:
     """A follower's answer to MsgApp. Unless `reject` is set, the logs match up to `index`.
 
@@ -101,7 +101,7 @@ class MsgAppResp:
     log_term: int = 0
 
 
-@message
+@frozen
 class MsgVote:
     """Raft's RequestVote, sent by a candidate whose log ends at (`index`, `log_term`)."""
 
@@ -113,7 +113,7 @@ class MsgVote:
     context: bytes = b""
 
 
-@message
+@frozen
 class MsgVoteResp:
     """The answer to MsgVote."""
 
@@ -123,7 +123,7 @@ class MsgVoteResp:
     reject: bool = False
 
 
-@message
+@frozen
 class MsgPreVote:
     """Asks whether the recipient would vote for the sender in `term` (Raft thesis, 9.6).
 
@@ -138,7 +138,7 @@ class MsgPreVote:
     context: bytes = b""
 
 
-@message
+@frozen
 class MsgPreVoteResp:
     """The answer to MsgPreVote.
 
@@ -151,7 +151,7 @@ class MsgPreVoteResp:
     reject: bool = False
 
 
-@message
+@frozen
 class MsgSnap:
     """Raft's InstallSnapshot. `snapshot.data` is opaque to Raft, and often only names a file."""
 
@@ -161,7 +161,7 @@ class MsgSnap:
     snapshot: Snapshot = Snapshot()
 
 
-@message
+@frozen
 class MsgHeartbeat:
     """The leader's heartbeat. `commit` never exceeds what the receiver is known to hold."""
 
@@ -172,7 +172,7 @@ class MsgHeartbeat:
     context: bytes = b""
 
 
-@message
+@frozen
 class MsgHeartbeatResp:
     """The answer to MsgHeartbeat, which echoes its `context`."""
 
@@ -182,7 +182,7 @@ class MsgHeartbeatResp:
     context: bytes = b""
 
 
-@message
+@frozen
 class MsgUnreachable:
     """Tells the local node that the transport could not deliver a message to the member `from_`."""
 
@@ -191,7 +191,7 @@ class MsgUnreachable:
     term: int
 
 
-@message
+@frozen
 class MsgSnapStatus:
     """Tells the local leader that its snapshot transfer to the member `from_` has ended.
 
@@ -204,7 +204,7 @@ class MsgSnapStatus:
     reject: bool = False
 
 
-@message
+@frozen
 class MsgTransferLeader:
     """A request to transfer leadership to the member `from_`."""
 
@@ -213,7 +213,7 @@ class MsgTransferLeader:
     term: int
 
 
-@message
+@frozen
 class MsgTimeoutNow:
     """The leader tells its successor to campaign at once (Raft thesis, 3.10)."""
 
@@ -222,7 +222,7 @@ class MsgTimeoutNow:
     term: int
 
 
-@message
+@frozen
 class MsgForgetLeader:
     """Tells the local follower to forget its leader, so that it can grant pre-votes at once."""
 
@@ -231,7 +231,7 @@ class MsgForgetLeader:
     term: int
 
 
-@message
+@frozen
 class MsgReadIndex:
     """A request for an index that is safe for a linearizable read.
 
@@ -251,7 +251,7 @@ class MsgReadIndex:
     acknowledges: bytes = b""
 
 
-@message
+@frozen
 class MsgReadIndexResp:
     """The leader's answer to the MsgReadIndex with the same `context`.
 

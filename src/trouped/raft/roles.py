@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import Enum, IntEnum
 from typing import Final
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.raft.messages import NONE
 
 
@@ -39,7 +39,7 @@ class CampaignType(Enum):
     TRANSFER = "CampaignTransfer"
 
 
-@message
+@frozen
 class SoftState:
     """A node's volatile state: the current leader and its own role."""
 
@@ -47,7 +47,7 @@ class SoftState:
     raft_state: StateType = FOLLOWER
 
 
-@message
+@frozen
 class ReadState:
     """The answer to a ReadIndex request, which `context` identifies.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 
 
 class EntryType(IntEnum):
@@ -19,7 +19,7 @@ class EntryType(IntEnum):
     CONF_CHANGE_V2 = 2
 
 
-@message
+@frozen
 class Entry:
     """One entry of the Raft log. `data` is opaque to Raft; a new leader's no-op has none."""
 
@@ -29,7 +29,7 @@ class Entry:
     type: int = EntryType.NORMAL
 
 
-@message
+@frozen
 class HardState:
     """A node's term, vote and commit index.
 
@@ -41,7 +41,7 @@ class HardState:
     commit: int = 0
 
 
-@message
+@frozen
 class ConfState:
     """A cluster configuration: the ids of the voters and learners, in ascending order.
 
@@ -55,7 +55,7 @@ class ConfState:
     auto_leave: bool = False
 
 
-@message
+@frozen
 class SnapshotMetadata:
     """The index and term of the last entry that a snapshot covers, and its configuration."""
 
@@ -64,7 +64,7 @@ class SnapshotMetadata:
     conf_state: ConfState = ConfState()
 
 
-@message
+@frozen
 class Snapshot:
     """The application's state up to `metadata.index`. Index 0 is "no snapshot"."""
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from trouped.base.records import slotted
 from trouped.raft.node import Raft
 from trouped.raft.progress import Progress
 from trouped.raft.roles import LEADER, StateType
@@ -12,7 +11,7 @@ from trouped.raft.state import HardState
 from trouped.raft.tracker import TrackerConfig
 
 
-@slotted
+@dataclass(slots=True)
 class Status:
     """A copy of a Raft node's term, vote, role, leader, log indexes and configuration.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Set
 from typing import Final
 
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.raft.errors import InvariantError
 from trouped.raft.progress import Progress
 from trouped.raft.quorum import (
@@ -19,7 +19,7 @@ from trouped.raft.state import ConfState
 NO_MEMBERS: Final[frozenset[int]] = frozenset()
 
 
-@message
+@frozen
 class TrackerConfig:
     """The voters and learners of a configuration, as sets.
 

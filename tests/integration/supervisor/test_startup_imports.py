@@ -18,6 +18,7 @@ NOT_AT_A_START = {
     *("email", "importlib.metadata", "importlib.resources", "logging.config", "multiprocessing"),
     *("trouped.api.json.gateway", "trouped.actors.metrics.collector"),
     *("trouped.kv.v2", "trouped.storage.db.v2_tree", "trouped.api.v2.keys"),
+    *("trouped.observe.health", "trouped.faults.clients"),
     *("trouped.proxy", "trouped.net.grpc.client", "dns", "greenlet"),
 }
 MEMBER = """trouped.supervisor.startup.start, trouped.supervisor.tree as tree, importlib

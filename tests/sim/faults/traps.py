@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgpack
@@ -11,7 +12,6 @@ from trouped.actors.messages import Apply, PeerReceived
 from trouped.actors.peering.codec import decode_peer, encode_peer, stamp_of, stamped_origin
 from trouped.actors.raft_node.placement.codec import decode
 from trouped.actors.simulated.scheduler import Process
-from trouped.base.records import replaced
 from trouped.raft.messages import MsgApp, MsgProp
 from trouped.transport.local.streams import _FIELDS
 
@@ -106,4 +106,4 @@ class Traps:
             return payload
         self._world.note("append shortened", self._member)
         entries = append.entries[: self._chance.choice((0, len(append.entries) // 2))]
-        return encode_peer(replaced(append, entries=entries), stamp_of(stamped_origin(payload)))
+        return encode_peer(replace(append, entries=entries), stamp_of(stamped_origin(payload)))

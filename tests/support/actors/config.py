@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from trouped.base.actor_config import ActorConfig
-from trouped.base.records import replaced
 from trouped.supervisor.config.load import parse
 
-_USUAL: Final = replaced(
+_USUAL: Final = replace(
     parse(["--gateways=1"], {}).for_actors(),
     cores=1,
     listen_peer_urls=(),
@@ -20,4 +20,4 @@ _USUAL: Final = replaced(
 
 def actor_config(**changes: Any) -> ActorConfig:
     """Return the flags' defaults with `changes`, for a member with one core and no addresses."""
-    return replaced(_USUAL, **changes)
+    return replace(_USUAL, **changes)

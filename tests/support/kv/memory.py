@@ -10,10 +10,9 @@ from __future__ import annotations
 import copy
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from trouped.base.records import slotted
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import (
     KV,
@@ -37,7 +36,7 @@ if TYPE_CHECKING:
     from trouped.kv.v2.rows import Rows
 
 
-@slotted
+@dataclass(slots=True)
 class _Data:
     state: State = field(default_factory=State)
     history: dict[int, HistoryRow] = field(default_factory=dict)

@@ -6,14 +6,13 @@ Tests use it as a reference: they check that the SQLite implementation gives the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from trouped.base.records import slotted
 from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
 
 
-@slotted
+@dataclass(slots=True)
 class TreeData:
     """All stored data of the v2 API: change index, request counters, nodes and recent events."""
 

@@ -1,10 +1,11 @@
 """The replicated state of a live migration: its transitions, and their effect on the data."""
 
+from dataclasses import replace
+
 import msgpack
 import pytest
 
 from tests.support.kv.driver import MemoryDriver
-from trouped.base.records import replaced
 from trouped.kv.auth.management import encode_token, encode_tokens_used
 from trouped.kv.batch import Op
 from trouped.kv.lease_ops import LeaseEvent
@@ -56,7 +57,7 @@ def test_each_step_changes_exactly_its_fields_and_a_stale_one_nothing():
     driver, expected = MemoryDriver(), MigrationState()
     for step, changes in STORY:
         assert driver.request(Op.FOLLOW, migration.encode_step(step)) == driver.machine.revision
-        expected = replaced(expected, **changes)
+        expected = replace(expected, **changes)
         assert migration.decode_state(driver.store.load().migration) == expected, step
 
 

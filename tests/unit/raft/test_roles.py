@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import product
 from typing import Any
 
@@ -14,7 +15,6 @@ from tests.support.raft.describe import describe_message
 from tests.support.raft.interaction import LEVELS
 from tests.support.raft.nodes import a_leader, a_node, sent
 from tests.support.raft.testdata import OURS
-from trouped.base.records import replaced
 from trouped.raft import messages as m
 from trouped.raft.config import LEASE_BASED
 from trouped.raft.errors import RaftError
@@ -63,8 +63,8 @@ MESSAGES = {
 }
 CALLS: dict[str, Callable[..., Any]] = {
     "receive": lambda node, name: node.step(MESSAGES[name]),
-    "receive-stale": lambda node, name: node.step(replaced(MESSAGES[name], term=4)),
-    "receive-newer": lambda node, name: node.step(replaced(MESSAGES[name], term=6)),
+    "receive-stale": lambda node, name: node.step(replace(MESSAGES[name], term=4)),
+    "receive-newer": lambda node, name: node.step(replace(MESSAGES[name], term=6)),
     "replace-unwritten": replace_unwritten,
     "campaign-before-applying": campaign_before_applying,
     "receive-local": lambda node: node.step(m.MsgHup(1, 2, 0)),
@@ -138,7 +138,7 @@ def test_a_lower_term_changes_nothing_but_its_sender_may_be_told(settings: dict[
         node = in_role(role, **settings)
         before = state_of(node)
 
-        node.step(replaced(message, term=4))
+        node.step(replace(message, term=4))
 
         answers = {m.MsgPreVote: [m.MsgPreVoteResp(3, 1, 5, True)]}
         if settings or role == "pre-candidate":
@@ -152,7 +152,7 @@ def test_a_higher_term_makes_a_follower(role: str) -> None:
         node, message = in_role(role), MESSAGES[name]
 
         with suppress(RaftError):
-            node.step(replaced(message, term=6))
+            node.step(replace(message, term=6))
 
         raft = node.raft
         assert (raft.state, raft.term, raft.election_elapsed) == (FOLLOWER, 6, 0)

@@ -17,11 +17,12 @@ because they dial every added member and send it an announcement.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 import msgpack
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.policy.origin.identity import UNKNOWN, Origin, decode_origin
 from trouped.transport.peers.peer import PeerMember
 
@@ -166,7 +167,7 @@ class JoinInfo:
         return cls(member_id, cluster_id, listed.members, any(more[1:2]), listed.origin)
 
 
-@slotted
+@dataclass(slots=True)
 class UnknownPeer:
     """A member that has announced itself but is not yet in the database's member list.
 

@@ -10,12 +10,12 @@ on, and answers no ping: a member that had the joiner's address before stays sil
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import zmq
 
-from trouped.base.records import replaced
 from trouped.environment import env
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX
@@ -60,7 +60,7 @@ class JoinChannel:
         """
         self.older_member = 0
         """The ID of a member of the joiner's cluster whose release has no joiners, or 0."""
-        self._settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
+        self._settings = replace(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
         self._joiner = joiner
         self._log = log
         self._sessions: dict[tuple[str, bytes], int] = {}
@@ -153,7 +153,7 @@ class JoinChannel:
         self._answered.update({header.session}.intersection(self._sessions.values()))
         if announcement.join:
             asked = (url for (url, _), one in self._sessions.items() if one == header.session)
-            self._joiner.receive(replaced(decode_report(announcement), asked_url=next(asked, "")))
+            self._joiner.receive(replace(decode_report(announcement), asked_url=next(asked, "")))
         elif announcement.members:
             self._joiner.hear_of(header.cluster_id, to_members(announcement.members), header.sender)
             if not header.receiver and header.session in self._sessions.values():

@@ -22,11 +22,12 @@ import os
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
 import zmq
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.environment import Thread, env
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.address import (
@@ -104,7 +105,7 @@ def ask(
     open afterwards. Raises PeerUrlError or PeerBindError.
     """
     loop = PollLoop()
-    settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
+    settings = replace(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
     with closing(MemberQuery(settings, others, own_urls, timeouts, loop, log)) as query:
         while not query.advance(env.monotonic()):
             loop.run_once(POLL_SECONDS)

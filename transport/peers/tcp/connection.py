@@ -26,10 +26,11 @@ import socket
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import frozen, slotted
+from trouped.base.records import frozen
 from trouped.net import tcp_info
 from trouped.transport.peers.frame import (
     HEADER,
@@ -118,7 +119,7 @@ def hand_over(connection: socket.socket, run_dir: Path, *, is_secure: bool) -> b
     return False
 
 
-@slotted
+@dataclass(slots=True)
 class Traffic:
     """What a connection has carried, beyond what its frame counter tells."""
 

@@ -18,6 +18,7 @@ import heapq
 import weakref
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import lru_cache
 from sys import getsizeof
 from typing import Final, Protocol
@@ -25,7 +26,6 @@ from typing import Final, Protocol
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend, View
-from trouped.base.records import slotted
 from trouped.base.varint import varint
 from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -162,7 +162,7 @@ class WatchService:
             stream.answer_progress_request()
 
 
-@slotted
+@dataclass(slots=True)
 class _Held:
     """A request that has not been handled yet. `waits` is True until the member has caught up."""
 

@@ -21,7 +21,6 @@ from trouped.net.client.config import (
     Endpoint,
 )
 from trouped.net.go_syntax import SECOND, quote
-from trouped.net.tls.certificates import CertificateError, make_client_context
 
 DEFAULT_PORT: Final = 2379
 REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -102,6 +101,8 @@ def _discovered(flags: dict[str, Any]) -> list[str]:
 
 def tls_context(flags: Mapping[str, Any], protocol: str) -> ssl.SSLContext:
     """Return the TLS settings of the flags, for this ALPN protocol. Raises UsageError."""
+    from trouped.net.tls.certificates import CertificateError, make_client_context  # slow
+
     try:
         return make_client_context(
             protocol,

@@ -6,11 +6,11 @@ import os
 import re
 import sys
 import time
+from dataclasses import replace
 from typing import Final
 
 from google.protobuf.message import Message
 
-from trouped.base.records import replaced
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.client import with_client
 from trouped.cli.etcdctl.config import client_config
@@ -47,7 +47,7 @@ def _send(
     """Send `request` to the cluster and print the response."""
     printer, config = Printer(arguments), client_config(arguments)
     if trace_id := os.urandom(6).hex() if arguments.flags["trace"] else "":
-        config = replaced(config, headers=((TRACE_HEADER, trace_id.encode()),))
+        config = replace(config, headers=((TRACE_HEADER, trace_id.encode()),))
     try:
         response: Response = with_client(
             config, lambda client: client.request(method, request, response_type)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from trouped.base.records import replaced
 from trouped.cli.render.table import Column, fitting, table
 from trouped.observe.units import counted, size
 
@@ -40,7 +40,7 @@ def render_usage(report: dict[str, Any], width: int) -> RenderableType:
     entries = [{**total, "name": report["prefix"] or "all keys", "depth": 0}, *report["entries"]]
     rows = [_usage_figures(entry, whole) for entry in entries]
     shown = fitting(_USAGE_COLUMNS, rows, width - NAME_CELLS_MIN, 2)
-    columns = [replaced(_USAGE_COLUMNS[position], rank=0) for position in shown]
+    columns = [replace(_USAGE_COLUMNS[position], rank=0) for position in shown]
     named = [
         [*(row[position] for position in shown), "  " * entry["depth"] + entry["name"]]
         for row, entry in zip(rows, entries, strict=True)

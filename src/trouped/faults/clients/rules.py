@@ -13,10 +13,11 @@ from __future__ import annotations
 import json
 import mmap
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.faults.clients.spec import ClientFault, parse
 from trouped.observe.member_view import ObserveError
@@ -131,7 +132,7 @@ class Rules:
         """End a rule, and keep its hits in the ledger. Raises LedgerError."""
         record, now = rule.record(), env.monotonic()
         if now < rule.until:
-            record = replaced(record, until=now, reason=ON_REQUEST)
+            record = replace(record, until=now, reason=ON_REQUEST)
         try:
             Ledger(self._folder.parent).store(record)
         finally:

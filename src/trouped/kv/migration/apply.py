@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from trouped.base.records import replaced
 from trouped.kv.migration.state import (
     FORCE_BUMP,
     MigrationState,
@@ -70,7 +70,7 @@ class Migration:
         else:
             rejected = f"{Verb(step.verb).name} is not possible while {Phase(state.phase).name}"
         if step.number:
-            state = replaced(state, number=step.number, rejected=rejected)
+            state = replace(state, number=step.number, rejected=rejected)
         self._state, self.is_copy = state, state.is_copy
         self._store.save_migration(encode_state(state))
 

@@ -20,13 +20,14 @@ is not a phase, because members of release 0.3 must be able to apply every step.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from enum import IntEnum
 from math import inf
 from typing import Any, Final, TypeAlias
 
 import msgpack
 
-from trouped.base.records import field_names, frozen, replaced
+from trouped.base.records import field_names, frozen
 from trouped.kv.auth.state import FRESH
 
 MIGRATION_RELEASE: Final = 3
@@ -300,4 +301,4 @@ def advance(state: MigrationState, step: Step, revision: int, index: int) -> Mig
         case Verb.TAKE_OVER, _:
             changes = {"phase": Phase.PROMOTED, "final_revision": revision, "problem": ""}
             changes["final_index"] = index
-    return replaced(state, **changes)
+    return replace(state, **changes)

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -45,7 +46,6 @@ from ngh2.events import (
 from ngh2.exceptions import DenialOfServiceError
 from ngh2.exceptions import NGH2Error as Http2Error
 
-from trouped.base.records import frozen, replaced
 from trouped.net.http.header_sanitizer import HeaderSanitizer
 
 if TYPE_CHECKING:  # troupectl starts faster without the settings
@@ -93,7 +93,7 @@ _GOAWAY_BODY_BYTES: Final = 8  # without a reason
 _AT_ONCE_BYTES: Final = 64 * 1024  # more than the engine may have to send before a GOAWAY
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """The limits of a client connection, in bytes and seconds. Comments name etcd's flags."""
 
@@ -157,7 +157,7 @@ class Limits:
         if descriptors < 0:
             return self
         available = max(0, descriptors - RESERVED_DESCRIPTORS) * sixteenths // 16
-        return replaced(self, connections_max=max(1, min(self.connections_max, available)))
+        return replace(self, connections_max=max(1, min(self.connections_max, available)))
 
 
 class Bucket:

@@ -6,10 +6,9 @@ import json
 import posixpath
 import re
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from trouped.base.records import replaced, slotted
 from trouped.net.containment import contain
 from trouped.net.http.header_cache import HeaderCache
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, REASONS, Request, Response
@@ -72,7 +71,7 @@ def redirect(request: Request, path: str) -> Response:
 Handler = Callable[[Request], Response | None]
 
 
-@slotted(kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class HttpRoutes:
     """The routing table: handlers by exact path, or by prefix for a path that ends in `/`.
 
@@ -112,7 +111,7 @@ class HttpRoutes:
 
     def for_tls(self) -> HttpRoutes:
         """Return a copy for TLS connections, to which the host whitelist does not apply."""
-        return replaced(self, hosts=ANY_HOST, is_secure=True)
+        return replace(self, hosts=ANY_HOST, is_secure=True)
 
     def add(self, path: str, handler: Handler, *methods: str) -> None:
         """Register a handler for a path. Without `methods`, it serves GET and HEAD."""

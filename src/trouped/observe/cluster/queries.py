@@ -8,9 +8,8 @@ from functools import partial
 from typing import Any, Final
 
 from trouped.base.detail import Detail
-from trouped.observe import bundle, call_traces, crash, explain, peek, recorder, state, tap
+from trouped.observe import call_traces, crash, explain, peek, recorder, state, tap
 from trouped.observe.activity import Activity
-from trouped.observe.figures import Figures
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError
 
@@ -33,6 +32,9 @@ class MemberQueries:
 
     def __init__(self, view: MemberView, **commands: Callable[..., Any]) -> None:
         """`commands` are further queries by name, which take the view as their first argument."""
+        from trouped.observe import bundle  # imported late, like the next: no start needs them
+        from trouped.observe.figures import Figures
+
         self._view = view
         self.activity = Activity(view)
         self._of_member: dict[str, Callable[..., Any]] = {

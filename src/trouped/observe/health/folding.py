@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
-from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.members import Cluster
 
@@ -82,6 +82,6 @@ def _with_symptom(cause: Finding, symptom: Finding) -> Finding:
     """Add a symptom. It can make the cause critical, unless clients can use another member."""
     is_worse = symptom.severity is Severity.CRITICAL and cause.severity is Severity.WARNING
     if is_worse and not (cause.kind.role is Role.ABSENCE and symptom.member == cause.member):
-        cause = replaced(cause, severity=symptom.severity, effect=symptom.effect)
+        cause = replace(cause, severity=symptom.severity, effect=symptom.effect)
     symptoms = dict.fromkeys((*cause.symptoms, symptom.cause, *symptom.symptoms))
-    return replaced(cause, symptoms=tuple(symptoms))
+    return replace(cause, symptoms=tuple(symptoms))

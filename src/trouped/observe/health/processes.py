@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
-from trouped.base.records import replaced
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member, listed
 from trouped.observe.health.schema import ActorFigures, Pauses, SupervisorEvent
@@ -49,7 +49,7 @@ def check(member: Member) -> Iterator[Finding]:
     yield from _frozen(member, is_at_limit=bool(limits))
     for name, actor in member.actors.items():
         for finding in _of_actor(member, actor):
-            yield replaced(finding, is_background=name in _BACKGROUND)
+            yield replace(finding, is_background=name in _BACKGROUND)
     yield from _other_kills(member)
     if member.is_starting:
         remedy = "Wait. If it does not become ready, its log says why."

@@ -21,10 +21,11 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from itertools import combinations
 from typing import Final, TypeAlias
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.cluster import Member
 from trouped.policy.join.protocol import CONTACTS_MAX, JoinReport, JoinRequest, Obstacle, Step
 from trouped.policy.join.recognition import JoinFlags, is_unused, mismatch
@@ -131,7 +132,7 @@ class Joiner:
         request = JoinRequest(self.member_id, self.name, urls, now, None, self._cluster_id)
         for url in self.contacts:
             is_leader = url in self._leader_urls
-            yield url, replaced(request, consent=self._consent) if is_leader else request
+            yield url, replace(request, consent=self._consent) if is_leader else request
 
     def answer(self, request: JoinRequest, now: float) -> JoinReport:
         """Return the report for another joiner, or for a member in a survey."""

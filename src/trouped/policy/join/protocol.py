@@ -8,6 +8,7 @@ delayed or repeated, or that reaches a later leader, cannot cause a second chang
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from trouped.base.records import frozen
@@ -53,7 +54,7 @@ class JoinRequest:
     """Whether the sender is no joiner, but the member `member_id` in a survey (survey.py)."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class JoinReport:
     """The answer to a JoinRequest, from a member or from another joiner."""
 

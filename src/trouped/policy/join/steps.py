@@ -18,9 +18,10 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from typing import Final
 
-from trouped.base.records import frozen, replaced
+from trouped.base.records import frozen
 from trouped.kv.cluster import Member, MemberChange, Past, voters
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
 from trouped.policy.origin.identity import Origin
@@ -45,7 +46,7 @@ class Peer:
     applied_index: int
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LocalState:
     """One member's view of its cluster: its database, its Raft state and its peers' liveness."""
 
@@ -154,17 +155,17 @@ class JoinSteps:
             return report, None
         if not owns_name:
             reason = f"this member's CURVE key is not the {request.name}.pub that {self._name} has"
-            return replaced(report, obstacle=Obstacle(reason, is_final=True)), None
+            return replace(report, obstacle=Obstacle(reason, is_final=True)), None
         obstacle = self._refusal(request, old, state) or self._delay(request, old, state, now)
         if obstacle is not None:
-            return replaced(report, obstacle=obstacle), None
+            return replace(report, obstacle=obstacle), None
         member = old or Member(request.member_id, request.name, request.peer_urls, is_learner=True)
         step = Step("remove" if old else "add", member.id, state.past.newest)
         if request.consent != step or request.cluster_id not in (state.cluster_id, None):
-            return replaced(report, step=step), None
+            return replace(report, step=step), None
         self._served_id = request.member_id
         self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
-        return replaced(report, step=step), self._change(step, member)
+        return replace(report, step=step), self._change(step, member)
 
     def promotion(self, state: LocalState) -> MemberChange | None:
         """Return the promotion of this member, if it is a learner that has caught up.

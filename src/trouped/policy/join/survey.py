@@ -25,6 +25,7 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from trouped.base.records import frozen
@@ -39,7 +40,7 @@ NAME_CACHE_SECONDS: Final = 60.0
 """Kubernetes caches a name for 30 s, and a cache on the node may add as much."""
 
 
-@frozen(kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Survivor:
     """What a member's disk says about the member and its cluster."""
 

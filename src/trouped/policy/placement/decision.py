@@ -16,10 +16,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
-from trouped.base.records import slotted
 from trouped.policy.placement.forecast import Forecast, typical
 from trouped.policy.placement.report import Handover, Report, Seconds
 from trouped.policy.placement.stall import Stall
@@ -83,7 +83,7 @@ class Move(NamedTuple):
     """Whether the successor is to campaign without the uncommitted entries, which do not arrive."""
 
 
-@slotted
+@dataclass(slots=True)
 class _Replication:
     """When a follower last made progress, came closer, and had what was committed just before."""
 

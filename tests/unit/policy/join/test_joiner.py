@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -16,7 +17,6 @@ from tests.support.policy.joining import (
     state,
     steps,
 )
-from trouped.base.records import replaced
 from trouped.kv.cluster import Member, Past
 from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX, JoinRequest, Obstacle, Step
@@ -198,6 +198,6 @@ def test_the_joiner_of_a_copy_does_not_join_the_original(original_url: str, reas
 
     for url, one in (("u2", copy), (original_url, original)):
         report, _ = steps(f"m{one.member_id}").answer(request_of(joiner), one, NOW)
-        joiner.receive(replaced(report, asked_url=url))
+        joiner.receive(replace(report, asked_url=url))
 
     assert reason in joiner.decide(NOW).reason

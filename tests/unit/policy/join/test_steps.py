@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from tests.support.policy.joining import CLUSTER_ID, DEAD, HEALTHY, member, state, steps
-from trouped.base.records import replaced
 from trouped.kv.cluster import Member, MemberChange, Past
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.policy.join.steps import JoinSteps, LocalState, Peer, predecessor_of
 from trouped.policy.origin.identity import Origin
 
 WIPED = JoinRequest(99, "m3", ("u3",), 0.0, None, CLUSTER_ID)
-REMOVAL = replaced(WIPED, consent=Step("remove", 3, 0))
+REMOVAL = replace(WIPED, consent=Step("remove", 3, 0))
 THREE = (member(1), member(2), member(3))
 HEARD = "member 3 has this name and is still heard from"
 FEW = "only 1 of {} voters are healthy, and a change needs 2"
@@ -34,18 +34,18 @@ def test_a_step_is_proposed_only_after_the_joiner_has_consented_to_it() -> None:
     removed = state(1, member(1), member(2), past=Past({3: ("u3",)}, (1001,)))
     report, change = leader.answer(REMOVAL, removed, 0.0)
     assert (report.step, change) == (Step("add", 99, 1001), None)
-    change = leader.answer(replaced(WIPED, consent=report.step), removed, 0.0)[1]
+    change = leader.answer(replace(WIPED, consent=report.step), removed, 0.0)[1]
     assert change == MemberChange("add", Member(99, "m3", ("u3",), is_learner=True), 1002, 1001)
 
 
 @pytest.mark.parametrize("change", [{"cluster_id": 8}, {"cluster_id": 0}, {"has_data": True}])
 def test_consent_counts_only_from_a_joiner_that_names_this_cluster(change: dict[str, Any]) -> None:
-    assert steps().answer(replaced(REMOVAL, **change), state(), 0.0)[1] is None
+    assert steps().answer(replace(REMOVAL, **change), state(), 0.0)[1] is None
 
 
 def test_a_joiner_of_release_0_3_is_served_only_until_the_cluster_is_upgraded() -> None:
-    unchecked, leader = replaced(REMOVAL, cluster_id=None), steps()
-    upgraded = state(release=4, peers={2: replaced(HEALTHY, release=4)})
+    unchecked, leader = replace(REMOVAL, cluster_id=None), steps()
+    upgraded = state(release=4, peers={2: replace(HEALTHY, release=4)})
 
     report, change = leader.answer(unchecked, upgraded, 0.0)
     assert report.obstacle is not None
@@ -85,7 +85,7 @@ def test_a_follower_reports_but_proposes_nothing() -> None:
         (state(peers={3: Peer(0.0, 60.0, release=0, applied_index=0)}), HEARD),
         (state(3, leader=3), HEARD),
         (state(peers={2: DEAD}), FEW.format(3)),
-        (state(peers={2: replaced(HEALTHY, responding_seconds=0.5)}), FEW.format(3)),
+        (state(peers={2: replace(HEALTHY, responding_seconds=0.5)}), FEW.format(3)),
         (state(1, member(1), member(3)), FEW.format(2)),
         (state(1, *THREE, member(4, is_learner=True)), LEARNER.format("m4")),
         (
@@ -110,7 +110,7 @@ def test_the_leader_waits(seen: LocalState, reason: str) -> None:
     ("seen", "options", "reason"),
     [
         (
-            state(peers={2: replaced(HEALTHY, release=2)}),
+            state(peers={2: replace(HEALTHY, release=2)}),
             {},
             "member m2 runs a trouped release without --manage-members: upgrade all members, or "
             "use etcdctl member add and start this member without the flag",
@@ -144,7 +144,7 @@ def test_the_leader_refuses(seen: LocalState, options: dict[str, Any], reason: s
 
 
 def test_a_predecessor_at_another_address_must_be_silent_for_longer() -> None:
-    moved = replaced(REMOVAL, peer_urls=("elsewhere",))
+    moved = replace(REMOVAL, peer_urls=("elsewhere",))
 
     assert (
         steps().answer(moved, state(peers={3: Peer(None, 9.0, release=0, applied_index=0)}), 0.0)[1]
@@ -197,7 +197,7 @@ def test_a_learner_promotes_itself_once_it_has_caught_up(
 def test_a_report_has_all_that_the_member_knows() -> None:
     seen = state(past=Past({9: ("u9",)}), token_digest="digest", origin=Origin(7), is_pristine=True)
 
-    report, _ = steps().answer(replaced(REMOVAL, sent_at=4.0), seen, 0.0)
+    report, _ = steps().answer(replace(REMOVAL, sent_at=4.0), seen, 0.0)
 
     assert report == JoinReport(
         joiner_id=99,
@@ -292,8 +292,8 @@ def test_silence_and_turns_are_measured_in_election_timeouts() -> None:
 
 
 def test_the_database_or_a_peer_may_show_that_release_0_3_still_runs() -> None:
-    for seen in (state(release=4), state(peers={2: replaced(HEALTHY, release=4)})):
-        assert steps().answer(replaced(REMOVAL, cluster_id=None), seen, 0.0)[1] is not None
+    for seen in (state(release=4), state(peers={2: replace(HEALTHY, release=4)})):
+        assert steps().answer(replace(REMOVAL, cluster_id=None), seen, 0.0)[1] is not None
 
 
 def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
@@ -304,7 +304,7 @@ def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
 
 
 def test_a_joiner_that_names_the_cluster_is_served_after_the_upgrade() -> None:
-    upgraded = state(release=5, peers={2: replaced(HEALTHY, release=5)})
+    upgraded = state(release=5, peers={2: replace(HEALTHY, release=5)})
 
     assert steps().answer(REMOVAL, upgraded, 0.0)[1] is not None
 
@@ -312,6 +312,6 @@ def test_a_joiner_that_names_the_cluster_is_served_after_the_upgrade() -> None:
 def test_no_id_counts_as_being_served_at_first() -> None:
     upgraded = state(2, member(2), leader=2, release=4, peers={})
 
-    report, _ = steps().answer(replaced(REMOVAL, cluster_id=None, member_id=1), upgraded, 0.0)
+    report, _ = steps().answer(replace(REMOVAL, cluster_id=None, member_id=1), upgraded, 0.0)
 
     assert report.obstacle.reason.startswith("this member runs trouped 0.3")

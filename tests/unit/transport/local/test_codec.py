@@ -6,16 +6,16 @@ import pytest
 
 from trouped.actors.messages import Applied, Apply, Propose
 from trouped.actors.wire import NEIGHBOURS, WIRE, codec, neighbours
-from trouped.base.records import message
+from trouped.base.records import frozen
 from trouped.transport.local.codec import Codec, UnknownTagError
 
 
-@message
+@frozen
 class Old:
     a: int
 
 
-@message
+@frozen
 class New:
     a: int
     b: int = 7

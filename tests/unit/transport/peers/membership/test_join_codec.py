@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from dataclasses import replace
 
 import msgpack
 import pytest
 
-from trouped.base.records import replaced
 from trouped.kv.cluster import Member
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.transport.peers.membership.announce import MemberAnnouncement, MemberListRequest
@@ -71,7 +71,7 @@ def test_messages_of_release_0_3_lack_the_proofs_of_identity() -> None:
     ],
 )
 def test_an_invalid_request_is_rejected(change: dict[str, object]) -> None:
-    asked = MemberListRequest.decode(encode_request(replaced(REQUEST, **change)))
+    asked = MemberListRequest.decode(encode_request(replace(REQUEST, **change)))
 
     with pytest.raises(ValueError, match="malformed join request"):
         decode_request(asked)
@@ -79,7 +79,7 @@ def test_an_invalid_request_is_rejected(change: dict[str, object]) -> None:
 
 @pytest.mark.parametrize("field", ["cluster_id", "member_id"])
 def test_a_report_with_a_negative_id_is_rejected(field: str) -> None:
-    announcement = MemberAnnouncement.decode(encode_report(replaced(REPORT, **{field: -1})))
+    announcement = MemberAnnouncement.decode(encode_report(replace(REPORT, **{field: -1})))
 
     with pytest.raises(ValueError, match="malformed join report"):
         decode_report(announcement)
