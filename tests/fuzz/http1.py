@@ -1,4 +1,4 @@
-"""HTTP/1 on the client port: pipelining, chunks, upgrades, limits and the fast paths.
+"""HTTP/1 on the client port: pipelining, chunks, upgrades and limits.
 
 Valid requests are answered in order with their own bodies, however TCP splits them. Whatever the
 client sends, the server's output is a sequence of well-formed responses.
@@ -95,7 +95,7 @@ def run(choices: Choices, folder: Path) -> None:
         for _ in choices.repeat(4, least=1):
             request = b"".join(_odd_request(choices) for _ in choices.repeat(2, least=1))
             sent += request
-            for _ in choices.repeat(3, least=1):  # a head that was seen before takes a fast path
+            for _ in choices.repeat(3, least=1):
                 port.send_roughly(choices, request)
     written = bytes(port.transport.written)
     if b"HEAD" not in sent and written.startswith(b"HTTP/") and b" 101 " not in written:

@@ -15,7 +15,6 @@ from trouped.actors.gateway.audit.lines import Entry, Result, Span
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import description_of
 from trouped.actors.gateway.audit.outline import outline
-from trouped.actors.gateway.audit.put_fast_path import PutFastPath
 from trouped.actors.gateway.dispatcher import DROPPED, UNREAD
 from trouped.api.auth.authenticator import Authenticator, Identity
 from trouped.api.json.call import JsonCall
@@ -66,8 +65,6 @@ class CallAudit:
     def observe(self, rpc: Rpc) -> Observers:
         """Return the callbacks that record how the calls of an RPC end."""
         replied = partial(self._replied, rpc) if rpc.writes else _forget_request
-        if rpc.name == "KV/Put":
-            replied = PutFastPath(self._log, self._user, replied).replied
         return replied, partial(self._finished, rpc)
 
     def watch_denied(self, call: Call, span: Span, status: errors.Status) -> None:

@@ -57,17 +57,17 @@ class PrefixFilter:
     """Selects the requests that concern a key under one of --audit-log-prefix, if any is given."""
 
     def __init__(self, prefixes: Sequence[str]) -> None:
-        self.prefixes = tuple(text.encode(errors="surrogateescape") for text in prefixes) or (b"",)
+        self._prefixes = tuple(text.encode(errors="surrogateescape") for text in prefixes) or (b"",)
 
     def admits(self, spans: Sequence[Span]) -> bool:
         """Return whether to log a request. One whose keys are not all known is always logged."""
         return not spans or len(spans) > SPANS_MAX or any(map(self._overlaps, spans))
 
     def _overlaps(self, span: Span) -> bool:
-        if span[0].startswith(self.prefixes):
+        if span[0].startswith(self._prefixes):
             return True
         begin, end = interval(*span)
-        return any(begin < prefix and (end is None or prefix < end) for prefix in self.prefixes)
+        return any(begin < prefix and (end is None or prefix < end) for prefix in self._prefixes)
 
 
 def line_of(entry: Entry, time: str) -> str:

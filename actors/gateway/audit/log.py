@@ -19,25 +19,21 @@ class AuditLog:
         soon: Callable[[Callable[[], None]], object],
     ) -> None:
         """`soon(callback)` runs the callback in the next event-loop iteration."""
-        self.filter = prefix_filter
+        self._filter = prefix_filter
         self._send = send
         self._soon = soon
-        self.lines: list[str] = []
-        """The lines of the current batch."""
-        self.time = ""
-        """The time that the lines of the current batch show, or "" if no batch has begun."""
+        self._lines: list[str] = []
+        self._time = ""  # that the lines of the current batch show
 
     def record(self, entry: Entry) -> None:
         """Log an entry, unless the filter excludes it."""
-        if self.filter.admits((*entry.spans, *entry.covers)):
-            self.lines.append(line_of(entry, self.time or self.begin_batch()))
-
-    def begin_batch(self) -> str:
-        """Begin a batch that is sent in the next event-loop iteration, and return its time."""
-        self.time = timestamp(env.time())
-        self._soon(self._flush)
-        return self.time
+        if not self._filter.admits((*entry.spans, *entry.covers)):
+            return
+        if not self._lines:
+            self._time = timestamp(env.time())
+            self._soon(self._flush)
+        self._lines.append(line_of(entry, self._time))
 
     def _flush(self) -> None:
-        lines, self.lines, self.time = self.lines, [], ""
+        lines, self._lines = self._lines, []
         self._send(lines)

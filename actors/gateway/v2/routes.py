@@ -20,7 +20,6 @@ from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
 from trouped.api.v2.members import NO_CREDENTIALS, MembersService, failure
-from trouped.api.v2.put_fast_path import PutFastPath
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes, clean_path
 from trouped.policy.egress import Outlet
@@ -29,7 +28,6 @@ from trouped.storage.read.reader import Reader
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
 PATH_BYTES_MAX: Final = 4096
 """The longest v2 request path. etcd's plaintext port limits the whole request line to this size."""
-BAD_ESCAPE: Final = Response(400, b"400 Bad Request", headers=(("Connection", "close"),))
 KEYS: Final = b"/v2/keys"
 KEYS_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 _BELOW_KEYS: Final = KEYS + b"/"
@@ -57,7 +55,6 @@ class V2Routes:
         self._egress_gate = egress_gate
         self._stats = stats
         self._requests = 0
-        self._fast_paths: list[PutFastPath] = []
         self._status = status
         self._unguarded = unguarded
         count_watch = partial(count, GatewayMetric.V2_WATCHES)
@@ -86,7 +83,7 @@ class V2Routes:
 
     def key_requests(self) -> int:
         """Return how many requests about keys have arrived."""
-        return self._requests + sum(path.taken for path in self._fast_paths)
+        return self._requests
 
     def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
@@ -103,8 +100,6 @@ class V2Routes:
         It receives paths that are not normalised, so that `handle` can redirect them as etcd does.
         """
         routes.add_unclean("/v2/", self.handle, *VERBS)
-        self._fast_paths.append(PutFastPath(self._keys, routes))
-        routes.quick = self._fast_paths[-1].take
 
     def handle(self, request: Request) -> None:
         """Dispatch a request to its handler, which may respond later."""

@@ -178,7 +178,7 @@ def test_locks_and_elections(audited: Audited) -> None:
 
 def test_json_and_v2(audited: Audited) -> None:
     audited.http("POST", "/v3/kv/put", json.dumps({"key": b64encode(b"json").decode()}))
-    for _ in range(3):  # the later ones take the fast path, because their headers are known
+    for _ in range(3):
         audited.http("PUT", "/v2/keys/a/b", f"value={SECRET}")
     audited.http("GET", "/v2/keys/a/b")
     audited.http("PUT", "/v2/keys/a/b?prevValue=other", "value=new")

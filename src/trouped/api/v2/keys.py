@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
-from trouped.api.backend import Answer, Backend, View
+from trouped.api.backend import Backend, View
 from trouped.api.v2.form import Parameters, read_parameters
 from trouped.api.v2.responses import ERRORS, error_text, file_text, get_texts
 from trouped.environment import env
@@ -25,20 +25,17 @@ from trouped.kv.errors import NO_SPACE, REQUEST_TOO_LARGE, Status
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import NEVER, ROOT, SECOND
 from trouped.kv.v2.request import (
-    DONE,
     MADE,
     V2Request,
     Verb,
     decode_result,
     encode_request,
     encode_result,
-    encode_set,
 )
 from trouped.kv.v2.rows import FIRST_INDEX, Reads
 from trouped.kv.v2.text import brief_line, event_line
 from trouped.kv.v2.tree import why_missing
 from trouped.net.containment import guarded
-from trouped.net.http.http1 import form_of
 from trouped.net.http.messages import Request, Response
 from trouped.policy.egress import Outlet
 
@@ -74,7 +71,6 @@ NO_USERS: Final = b"Insufficient credentials"
 _HEADERS: Final = (
     b"X-Etcd-Cluster-Id: %x\r\nX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
 )
-_CHANGED: Final = form_of(JSON)
 _INDEX_HEADERS: Final = b"X-Etcd-Cluster-Id: %x\r\nX-Etcd-Index: %d\r\n"
 
 
@@ -189,23 +185,6 @@ class KeysService:
         except V2Error as error:
             self._refuse(request, error)
 
-    def accepts_writes(self) -> bool:
-        """Return whether a write can be proposed at once, with no reason to reject or delay it."""
-        status = self._status
-        return (
-            status.lowest_release > V2_RELEASE
-            and not status.no_space
-            and (self._unguarded or not status.auth_enabled)
-        )
-
-    def propose(self, path: bytes, value: bytes, answer: Answer) -> None:
-        """Propose setting the key `path` to `value`.
-
-        The caller must check that writes are allowed.
-        """
-        data = encode_set(path, env.time_ns(), value, unguarded=self._unguarded)
-        self._backend.propose(Op.V2, data, answer)
-
     # --- responses --------------------------------------------------------------------------------
 
     def _headers(self, index: int) -> bytes:
@@ -217,7 +196,7 @@ class KeysService:
         lines = _INDEX_HEADERS % (self._cluster_id, index)
         request.reply(Response(status, error_text(error, index).encode(), JSON, lines=lines))
 
-    def failed(self, request: Request, status: Status) -> None:
+    def _failed(self, request: Request, status: Status) -> None:
         """Send the error for a request that failed or whose outcome is unknown."""
         self._refuse(request, V2Error(V2Code.RAFT_INTERNAL, status.text.encode()))
 
@@ -232,7 +211,7 @@ class KeysService:
             raise V2Error(V2Code.RAFT_INTERNAL, NO_SPACE.text.encode())
         if value_bytes > VALUE_BYTES_MAX:
             raise V2Error(V2Code.RAFT_INTERNAL, REQUEST_TOO_LARGE.text.encode())
-        pending = PendingRequest(request, self.failed, self._brief_done if brief else self.done)
+        pending = PendingRequest(request, self._failed, self._brief_done if brief else self._done)
         if status.lowest_release > V2_RELEASE:
             self._backend.propose(Op.V2, data, pending)
         else:
@@ -240,22 +219,7 @@ class KeysService:
                 pending, lambda: self._backend.propose(Op.V2, data, pending)
             )
 
-    def put(self, request: Request, result: bytes) -> None:
-        """Send the HTTP response for a v2 PUT that the state machine has applied.
-
-        If the PUT replaced an existing key's value, the response is written directly from a
-        prepared template, which is faster. Any other result is passed to the general method `done`.
-        """
-        index, code, rest = decode_result(result)
-        is_text = code == DONE and rest.startswith(b"{")
-        answer = request.connection.answer_as
-        lines = self._headers(index)
-        if not (is_text and answer(request, _CHANGED, lines, rest)):
-            self.done(request, result)
-        elif request.on_end is not None:
-            request.on_end(request, 200, lines, rest)
-
-    def done(self, request: Request, result: bytes) -> None:
+    def _done(self, request: Request, result: bytes) -> None:
         """Send the response for a write that the state machine has applied."""
         index, code, rest = decode_result(result)
         if code <= MADE:
@@ -273,7 +237,7 @@ class KeysService:
         index, code, rest = decode_result(result)
         if code <= MADE:
             result = encode_result(index, brief_line(event_line(rest)), made=code == MADE)
-        self.done(request, result)
+        self._done(request, result)
 
     def _propose_when_supported(self, pending: PendingRequest, propose: Callable[[], None]) -> None:
         """Call `propose` once it is known that no member is too old to apply v2 writes.
@@ -333,7 +297,7 @@ class KeysService:
         quorum = parameters.quorum and request.method == "GET"
         if not (quorum or waits) and path and len(self._prefetch) < PREFETCH_MAX:
             self._prefetch.append(path)
-        pending = PendingRequest(request, self.failed)
+        pending = PendingRequest(request, self._failed)
         self._backend.read(pending, serve, serializable=not quorum)
 
     def _watch(self, request: Request, view: View, path: bytes, parameters: Parameters) -> None:

@@ -61,7 +61,6 @@ _VERBS: Final = {int(verb): verb for verb in Verb}
 _FIELDS: Final = field_names(V2Request)
 _values: Final = attrgetter(*_FIELDS)
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack  # its buffer never shrinks
-SMALL_BYTES: Final = 64 << 10
 Fields: TypeAlias = list[Any]
 
 
@@ -69,15 +68,6 @@ def encode_request(request: V2Request) -> bytes:
     """Encode a v2 request for a batch, in which it has the opcode kv.batch.Op.V2."""
     data: bytes = msgpack.packb(_values(request))
     return data
-
-
-def encode_set(path: bytes, now: int, value: bytes, *, unguarded: bool) -> bytes:
-    """Encode the most common request, which sets a file without a TTL.
-
-    The result is the same as that of `encode_request`, but this function is faster.
-    """
-    pack = _pack if len(value) <= SMALL_BYTES else msgpack.packb
-    return pack((_SET, path, now, value, NEVER, False, False, False, b"", 0, unguarded))
 
 
 def fields_of(data: bytes) -> Fields:

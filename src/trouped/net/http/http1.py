@@ -9,10 +9,6 @@ header if their connection stays open.
 The `Upgrade` header is ignored, just as etcd's plaintext port ignores curl's offer of HTTP/2 (h2c).
 The exception is a WebSocket upgrade on a path listed in `HttpRoutes.websockets`: no more HTTP is
 parsed after that request.
-
-Requests normally go through `_parse`, which feeds the httptools parser. Two optimisations bypass
-the parser, and are grouped at the end of the class: a cache of parsed headers, and a fast path (the
-"quick route") for simple PUT requests of the v2 API.
 """
 
 from __future__ import annotations
@@ -37,7 +33,6 @@ from trouped.net.http.messages import (
     refusal,
 )
 from trouped.net.http.routes import (
-    CORS_ANY_ORIGIN,
     HttpRoutes,
 )
 
@@ -93,16 +88,6 @@ def _lines(headers: Headers) -> bytes:
     return "".join([f"{name}: {value}\r\n" for name, value in headers]).encode("latin-1", "replace")
 
 
-def form_of(content_type: str) -> bytes:
-    """Return a preformatted HTTP/1.1 response with `%` placeholders, for `answer_as` to fill in.
-
-    Reusing this template saves formatting the same headers for every response. The response has
-    status 200 and CORS headers that allow any origin.
-    """
-    first = _first_lines("1.1", 200, content_type, CORS_ANY_ORIGIN)
-    return first + b"%bDate: %b\r\nContent-Length: %d\r\n\r\n%b"
-
-
 class Http1Connection:
     """The server side of one HTTP/1.1 connection, with the same interface as GrpcConnection.
 
@@ -131,7 +116,6 @@ class Http1Connection:
         "_parser",
         "_pending",
         "_position",
-        "_quick",
         "_routes",
         "_state",
         "_switched",
@@ -160,7 +144,6 @@ class Http1Connection:
         peer_common_name: str = "",
     ) -> None:
         self._routes = routes
-        self._quick = routes.quick if routes.allows_any_client else None
         self.peer_common_name = peer_common_name
         self.limits = limits
         self._clock = clock
@@ -228,13 +211,7 @@ class Http1Connection:
     def receive(self, data: bytes | bytearray | memoryview) -> None:
         """Process bytes from the client. A route handler may be called before this returns."""
         if self._state is _OPEN and not self.closed:
-            if self._position is not _BETWEEN:
-                self._parse(memoryview(data))
-            else:  # the start of a request, which may bypass the parser
-                whole, quick = bytes(data), self._quick
-                if whole and quick and not (self._current or self._pending) and quick(self, whole):
-                    return
-                self._parse_with_cache(whole)
+            self._parse(memoryview(data))
         elif self._state is _State.SWITCHED:
             if self._switched is not None and not self.closed:
                 self._switched.receive(bytes(data))
@@ -244,11 +221,8 @@ class Http1Connection:
             return
         self._next()
 
-    def _parse(self, view: memoryview) -> bool:
-        """Feed the parser; return whether it consumed the bytes unmodified, in one piece."""
-        pieces = 0
+    def _parse(self, view: memoryview) -> None:
         while view and not self.closed and self._state is _OPEN:
-            pieces += 1
             self._crossed_boundary = False
             if self._position is _BETWEEN:
                 self._position = _HEAD
@@ -268,7 +242,6 @@ class Http1Connection:
                     self._head_fed += len(piece)
                     if self._head_fed > self.limits.http1_header_bytes_max:
                         self._refuse(_RefusedError(431))
-        return pieces == 1
 
     def _split(self, view: memoryview) -> tuple[memoryview, memoryview]:
         """Split input into the next piece for the parser and the remainder.
@@ -596,49 +569,6 @@ class Http1Connection:
         # because the garbage collector may be disabled.
         self._switched = None
         del self._parser
-
-    # Optimisation: the header cache (header_cache.py) saves parsing headers seen before.
-
-    def _parse_with_cache(self, data: bytes) -> None:
-        """Queue a request whose headers are cached; otherwise parse it, and cache its headers."""
-        cache = self._routes.heads
-        if (known := cache.find(data, self.limits)) is not None:
-            self._pending.append(Request(self, *known))
-            return
-        waiting = len(self._pending)
-        is_unmodified = self._parse(memoryview(data))
-        is_one_request = self._position is _BETWEEN and len(self._pending) == waiting + 1
-        if is_unmodified and is_one_request and self._state is _OPEN:
-            request = self._pending[-1]
-            cache.learn(data, request.headers, len(request.body))
-
-    # Optimisation: the quick route (`HttpRoutes.quick`) saves parsing, routing and formatting.
-
-    def take(self, request: Request) -> None:
-        """Make a request the connection's current request, although it has bypassed the parser.
-
-        Such requests come from the fast path for simple v2 API PUTs (`HttpRoutes.quick`).
-        """
-        self._current = request
-        self.wake_at = NEVER
-        request.cors = CORS_ANY_ORIGIN
-
-    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Send a complete response from a `form_of` template, with extra header `lines`.
-
-        Returns False, having changed nothing, if the caller must use `answer` instead.
-        """
-        if request is not self._current or self._state is not _OPEN:
-            return False
-        if self._draining or self._date is None:
-            return False
-        request.closed = True
-        self._current = None
-        self._out.append(form % (lines, self._date().encode(), len(body), body))
-        self.wake_at = self._clock() + self.limits.http1_idle_timeout
-        if not self.dirty:
-            self.mark()
-        return True
 
 
 class _RefusedError(Exception):

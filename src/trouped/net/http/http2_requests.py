@@ -191,13 +191,6 @@ class HttpStream:
         if has_body:
             self._send(response.body, end=True)
 
-    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Decline to send a preformatted response, because such templates are only for HTTP/1.1.
-
-        Always returns False, which tells the caller to use `answer` instead.
-        """
-        return False
-
     def begin(self, request: Request, response: Response) -> None:
         """Send the headers and first bytes of a response of unknown length."""
         self._send_headers(request, response, None, end=False)

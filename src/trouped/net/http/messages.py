@@ -97,12 +97,6 @@ class Responder(Protocol):
     def answer(self, request: Request, response: Response) -> None:
         """Send a complete response."""
 
-    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Send a response from a preformatted template (`http1.form_of`), as an optimisation.
-
-        Returns False if the template can't be used; the caller must then use `answer`.
-        """
-
     def begin(self, request: Request, response: Response) -> None:
         """Send the headers and first bytes of a response of unknown length."""
 

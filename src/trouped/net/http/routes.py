@@ -7,10 +7,9 @@ import posixpath
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from trouped.net.containment import contain
-from trouped.net.http.header_cache import HeaderCache
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, REASONS, Request, Response
 
 _ESCAPED: Final = str.maketrans(
@@ -21,7 +20,6 @@ _CORS: Final = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
 )
-CORS_ANY_ORIGIN: Final = (*_CORS, ("Access-Control-Allow-Origin", "*"))
 _NO_CORS_PREFIX: Final = "/debug/actors"
 """The prefix of trouped's own debug endpoints, which never allow cross-origin access."""
 _UNKNOWN_HOST: Final = b"""
@@ -86,15 +84,8 @@ class HttpRoutes:
     """The path prefixes under which a client may upgrade to WebSocket."""
     is_secure: bool = False
     """Whether these are the routes of TLS connections (`for_tls`)."""
-    heads: HeaderCache = field(default_factory=HeaderCache)
-    quick: Callable[[Any, bytes], bool] | None = None
-    """An optional fast path that is called with an Http1Connection and its unparsed input.
-
-    The function returns whether it has taken over the request (`Http1Connection.take`). It skips
-    the Host and CORS checks, so it is used only if `allows_any_client` is True.
-    """
     observe: Callable[[Request], None] | None = None
-    """Called with each request before it is handled. The `quick` function must call it too."""
+    """Called with each request before it is handled."""
     not_found: Callable[[Request], Response] = lambda request: NOT_FOUND
     """Returns the response for a path that has no handler."""
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
@@ -102,12 +93,6 @@ class HttpRoutes:
     _prefix_pattern: re.Pattern[str] | None = None  # matches the prefixes, longest first
     _unclean: bytes = b"\0"  # the prefix of `add_unclean`; the default matches no path
     _unclean_route: tuple[Handler, frozenset[str]] | None = None
-
-    @property
-    def allows_any_client(self) -> bool:
-        """Whether every Host and every origin is allowed, so that neither needs to be checked."""
-        hosts, origins = self.hosts or ANY_HOST, self.origins
-        return "*" in hosts and origins is not None and "*" in (origins or ANY_HOST)
 
     def for_tls(self) -> HttpRoutes:
         """Return a copy for TLS connections, to which the host whitelist does not apply."""
@@ -190,4 +175,4 @@ class HttpRoutes:
         origin = "*" if any_origin else request.headers.get("origin", "")
         if not (any_origin or origin in origins) or request.path.startswith(_NO_CORS_PREFIX):
             return ()
-        return CORS_ANY_ORIGIN if any_origin else (*_CORS, ("Access-Control-Allow-Origin", origin))
+        return (*_CORS, ("Access-Control-Allow-Origin", origin))

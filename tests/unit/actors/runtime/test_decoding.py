@@ -13,7 +13,7 @@ from trouped.actors.runtime.matching import Match, matches_payload
 from trouped.base.detail import Detail
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.v2.request import encode_set
+from trouped.kv.v2.request import V2Request, Verb, encode_request
 from trouped.net.grpc.rpcs import RPCS
 from trouped.raft.messages import MsgApp, MsgHeartbeat
 from trouped.raft.state import Entry
@@ -57,7 +57,10 @@ def test_each_level_of_detail_adds_to_the_summary():
     [
         (APPEND, "MsgApp 41 (term 2, commit 40): put /config/a = blue"),
         (apply((Op.TXN, TXN)), "Apply 41: if a, then put b = 1, else del c to e"),
-        (apply((Op.V2, encode_set(b"/k", 1, b"v", unguarded=False))), "Apply 41: v2 set /k = v"),
+        (
+            apply((Op.V2, encode_request(V2Request(Verb.SET, b"/k", 1, b"v")))),
+            "Apply 41: v2 set /k = v",
+        ),
         (apply(put(b"\x1b[2J\n", b"\xff")), r"Apply 41: put \x1b[2J\n = \xff"),
         (Apply(2, 1, [1, 1], [0, 1], [b"", b"http://a:secret@b"]), "Apply 1-2: change_members"),
         (Apply(1, 1, [1], [0], [b"\xc1"]), "Apply 1: malformed entry"),

@@ -20,7 +20,6 @@ from trouped.kv.v2.request import (
     decode_request,
     decode_result,
     encode_request,
-    encode_set,
 )
 from trouped.kv.v2.tree import Tree
 
@@ -40,9 +39,6 @@ def test_requests_and_results_keep_their_encoding_and_may_grow():
     assert encode_request(V2Request(Verb.SYNC)) == msgpack.packb(fields)
     assert decode_request(msgpack.packb([*fields, "later"])) == V2Request(Verb.SYNC)
     assert decode_result(msgpack.packb([4, 0, b"event", "later"])) == (4, 0, b"event")
-    for value in (b"v", bytes(100_000)):
-        expected = request(now=5, value=value, unguarded=True)
-        assert encode_set(b"/a", 5, value, unguarded=True) == expected
 
 
 def test_the_root_has_no_indexes_and_an_error_needs_no_cause():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
@@ -22,8 +21,6 @@ from trouped.actors.gateway.audit.lines import (
 )
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import DETAILS, description_of
-from trouped.actors.gateway.audit.put_fast_path import PutFastPath
-from trouped.api.header import HeaderWriter
 from trouped.daemon.log_outlet import BUFFER_BYTES_MAX
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.call import Call, Method
@@ -51,33 +48,17 @@ def test_a_line_is_one_line_of_printable_ascii(key: bytes, end: bytes, text: str
     assert json.loads(line)["user"] == text
 
 
-def test_the_fast_path_for_puts_writes_the_same_lines() -> None:
-    log = AuditLog(PrefixFilter([]), lambda lines: None, lambda flush: None)
-    general: list[Any] = []
-    path = PutFastPath(log, lambda call: 'an"na', lambda call, response: general.append(response))
-    header, key = HeaderWriter(2**63, 5), bytes(range(128))
-    call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"")
-
-    for revision in (*range(1, 300), 129, 16383, 16384, 4096, 2**40):
-        header.term = revision // 200
-        call.request_bytes = pb.PutRequest(key=key).SerializeToString()
-        path.replied(call, header(revision))
-
-        entry = Entry('an"na', "a:1", "grpc", "Put", Result.OK, "", revision, [(key, b"")])
-        assert log.lines.pop() == line_of(entry, log.time)
-    path.replied(call, header(2**40) + pb.PutResponse(prev_kv={"key": key}).SerializeToString())
-    assert (len(general), log.lines) == (1, [])
-
-
 def test_a_promotion_is_recorded_although_its_response_has_no_header() -> None:
-    log = AuditLog(PrefixFilter([]), lambda lines: None, lambda flush: None)
+    lines, flushes = [], []
+    log = AuditLog(PrefixFilter([]), lines.extend, flushes.append)
     replied, _ = CallAudit(log, None, by_certificate=False).observe(RPCS["Follow/Promote"])
     call = Call(SimpleNamespace(peer="a:1"), 1, Method.unary(print), b"")
     call.request_bytes = b""
 
     replied(call, BytesValue(value=b"{}" * 200).SerializeToString())
+    flushes.pop()()
 
-    assert [json.loads(line)["operation"] for line in log.lines] == ["Promote"]
+    assert [json.loads(line)["operation"] for line in lines] == ["Promote"]
 
 
 def test_the_longest_line_is_marked_as_truncated_and_fits_the_writers_buffer() -> None:

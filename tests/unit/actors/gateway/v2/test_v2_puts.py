@@ -1,4 +1,4 @@
-"""The fast path for plain v2 puts behaves exactly like the general request parser."""
+"""A v2 put, from its bytes to its proposal, and from the result to its response."""
 
 from __future__ import annotations
 
@@ -30,37 +30,12 @@ READY = {
     "term": 2,
     "cluster_id": 1,
 }
-PLAIN = (
-    (b"/a", b"value=1"),
-    (b"/a", b"value="),
-    (b"/some-dir/b_1/c.txt", b"value=<a=b>\r\n\r\n\xff"),
-)
-OTHERS = (
-    (b"", b"value=1"),
-    (b"/", b"value=1"),
-    (b"/a/", b"value=1"),
-    (b"/a//b", b"value=1"),
-    (b"/a/../b", b"value=1"),
-    (b"/.a", b"value=1"),
-    (b"/%61", b"value=1"),
-    (b"/a b", b"value=1"),
-    (b"/a?ttl=5", b"value=1"),
-    (b"/" + b"a" * 5000, b"value=1"),
-    (b"/a", b""),
-    (b"/a", b"value=%31"),
-    (b"/a", b"value=1+2"),
-    (b"/a", b"value=1;2"),
-    (b"/a", b"value=1&ttl=5"),
-    (b"/a", b"value=1&value=2"),
-    (b"/a", b"values=1"),
-    (b"/a", b"dir=true"),
-)
 
 
 class Client:
-    """A client of a gateway with the fast path enabled (`quick`) or disabled."""
+    """A client of a gateway's v2 routes."""
 
-    def __init__(self, *, quick: bool, **status: Any) -> None:
+    def __init__(self, **status: Any) -> None:
         shared_status = SimpleNamespace(applier=lambda slot: 0, **READY | status)
         self.backend = Backend(status=shared_status)
         unused: Any = None
@@ -76,58 +51,33 @@ class Client:
         )  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
         v2_routes.add_to(self._routes)
-        self.took: list[bool] = []
-        take: Any = self._routes.quick
-        self._routes.quick = (
-            (lambda *put: self.took.append(take(*put)) or self.took[-1]) if quick else None
-        )
         self.connection = Http1Connection(
             self._routes, Limits(), lambda: 0.0, date=lambda: "Thu, 01 Jan 1970 00:00:00 GMT"
         )
 
-    def put(self, path: bytes, body: bytes, form: bytes = FORM) -> None:
-        """Send a put twice, because the first one only fills the header cache."""
+    def put(self, path=b"/a", body=b"value=1", form=FORM) -> None:
         head = b"Host: x:1\r\n%bContent-Length: %d\r\n" % (form, len(body))
         request = b"PUT /v2/keys%b HTTP/1.1\r\n%b\r\n%b" % (path, head, body)
-        Http1Connection(self._routes, Limits(), lambda: 0.0).receive(request)
-        self.backend.proposed.clear()
         self.connection.receive(request)
 
     def proposed(self) -> list[V2Request]:
-        """Return the proposed requests, without their timestamps."""
-        found = [decode_request(data) for _, data, _ in self.backend.proposed]
-        for each in found:
-            object.__setattr__(each, "now", 0)
-            object.__setattr__(each, "expires", min(1, each.expires))
-        return found
-
-
-@pytest.mark.parametrize(("path", "body"), PLAIN + OTHERS)
-def test_a_put_is_the_same_however_it_is_read(path: bytes, body: bytes) -> None:
-    quick, full = Client(quick=True), Client(quick=False)
-
-    quick.put(path, body)
-    full.put(path, body)
-
-    assert quick.took[-1] is ((path, body) in PLAIN)
-    assert quick.proposed() == full.proposed()
-    assert quick.connection.data_to_send() == full.connection.data_to_send()
+        return [decode_request(data) for _, data, _ in self.backend.proposed]
 
 
 @pytest.mark.parametrize("status", [{"no_space": True}, {"auth_enabled": True}])
 def test_what_would_be_refused_is_not_proposed(status: dict[str, Any]) -> None:
-    client = Client(quick=True, **status)
+    client = Client(**status)
 
-    client.put(*PLAIN[0])
+    client.put()
 
     assert client.proposed() == []
     assert b"errorCode" in client.connection.data_to_send()
 
 
 def test_a_body_that_is_not_a_form_gives_an_empty_value() -> None:
-    client = Client(quick=True)
+    client = Client()
 
-    client.put(*PLAIN[0], form=b"Content-Type: text/plain\r\n")
+    client.put(form=b"Content-Type: text/plain\r\n")
 
     assert [request.value for request in client.proposed()] == [b""]
 
@@ -143,24 +93,22 @@ def test_a_body_that_is_not_a_form_gives_an_empty_value() -> None:
     ],
 )
 @pytest.mark.parametrize("ends", [False, True])
-def test_the_answer_is_the_same_too(result: bytes | None, status: int, ends: bool) -> None:
-    answers = []
-    for client in (Client(quick=True), Client(quick=False)):
-        client.put(*PLAIN[0])
-        [(_, _, put)] = client.backend.proposed
-        if ends:
-            client.connection.drain()
-        put.fail(TIMEOUT) if result is None else put.answered(5, result)
-        answers.append((client.connection.data_to_send(), client.connection.closed))
+def test_the_result_decides_the_status(result: bytes | None, status: int, ends: bool) -> None:
+    client = Client()
+    client.put()
+    [(_, _, put)] = client.backend.proposed
+    if ends:
+        client.connection.drain()
 
-    assert answers[0] == answers[1]
-    assert answers[0][0].startswith(b"HTTP/1.1 %d" % status)
-    assert answers[0][1] is ends
+    put.fail(TIMEOUT) if result is None else put.answered(5, result)
+
+    assert client.connection.data_to_send().startswith(b"HTTP/1.1 %d" % status)
+    assert client.connection.closed is ends
 
 
 def test_a_disconnect_closes_the_pending_put() -> None:
-    client = Client(quick=True)
-    client.put(*PLAIN[0])
+    client = Client()
+    client.put()
     [(_, _, put)] = client.backend.proposed
 
     client.connection.lost()
