@@ -98,7 +98,7 @@ _DECLARED: Final = {
         reads_slots={
             "raft-node": "member_id leader",
             "applier": "applied_index generation lease_index v2_expiry",
-            "transport": "active_peers lowest_release",
+            "transport": "active_peers",
         },
         reads_files="db",
         run_files="leases",
@@ -143,8 +143,8 @@ _DECLARED: Final = {
             "applier": "applied_index generation auth samples",
         },
         reads_files="db origin invitation*",
-        writes_files="dispute* baseline* unconfirmed-* peer-tls* no-plaintext-fallback* "
-                     "cluster-token* replaced-* rolled-back*",
+        writes_files="dispute* baseline* unconfirmed-* peer-tls* cluster-token* "
+                     "replaced-* rolled-back*",
     ),
     "archiver": Contract(
         reads_slots={
@@ -161,7 +161,6 @@ _DECLARED: Final = {
         reads_slots={
             "raft-node": "term leader led_term",
             "applier": "generation",
-            "transport": "lowest_release",
         },
         reads_files="db",
         writes_files="source-snapshot*",

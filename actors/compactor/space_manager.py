@@ -180,7 +180,7 @@ class SpaceManager:
                 self._warn_at[member] = inf
                 self._actor.log.warning(
                     "cannot clear the NOSPACE alarm of another member, which is full, is down, or "
-                    "runs without --manage-space (trouped 0.1 and 0.2 lack it); see its log, or "
+                    "runs without --manage-space; see its log, or "
                     "make room and run `etcdctl alarm disarm`",
                     member_id=f"{member:x}",
                 )

@@ -25,7 +25,7 @@ from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
 from trouped.kv.store import Deferred
-from trouped.kv.write_reads import PAGED_RELEASE, loaded_ranges
+from trouped.kv.write_reads import returned_ranges
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import View
@@ -148,10 +148,8 @@ class GatewayBackend:
 
         They are measured only if the database is large enough for that.
         """
-        is_paged = self._status.lowest_release > PAGED_RELEASE
-        bytes_max = self.scans.write_reads_bytes_max(is_paged=is_paged)
-        loaded = loaded_ranges(request, is_paged=is_paged)
-        ranges = [RequestOp(request_range=each) for each in loaded]
+        bytes_max = self.scans.write_reads_bytes_max()
+        ranges = [RequestOp(request_range=each) for each in returned_ranges(request)]
         most = len(ranges) * self._status.db_in_use_bytes
         if self._status.migration.is_copy or most <= bytes_max:
             write()

@@ -71,8 +71,6 @@ SOON_NS: Final = 60 * SECOND_NS
 STALL_NS: Final = SECOND_NS // 2
 TRANSPORT_STALL_NS: Final = 5 * SECOND_NS // 4
 """A transport that has made no progress for this long is stuck. An idle one wakes every second."""
-V2_RELEASE: Final = 2
-"""The number of the first trouped release that supports etcd's v2 API (`kv.version.RELEASE`)."""
 MISSED_NS: Final = SECOND_NS // 4
 STEPS_PER_FLUSH: Final = 8
 
@@ -429,12 +427,10 @@ class LessorActor(Actor):
         """Propose a SYNC request, which deletes expired v2 keys, once such a key is due to expire.
 
         The SYNC carries the current time, because v2 keys expire at a wall-clock time, which
-        clients can see and every member knows. A member of an older release cannot apply a SYNC, so
-        no v2 key expires while the cluster contains such a member.
+        clients can see and every member knows.
         """
         due = self._applier.v2_expiry
-        lowest = self._transport.lowest_release  # the release plus one; 0 if unknown
-        if not due or 0 < lowest <= V2_RELEASE or due > (time_of_day := env.time_ns()):
+        if not due or due > (time_of_day := env.time_ns()):
             return
         if due != self._v2_proposed[0] or now >= self._v2_proposed[1] + STALL_NS:
             from trouped.kv.v2.request import V2Request, Verb, encode_request

@@ -24,14 +24,13 @@ from trouped.actors.runtime.main import run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
-from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import client_of, credentials_problem
 from trouped.actors.source.replica import Replica
 from trouped.environment import env
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import MIGRATION_HAS_DATA, MIGRATION_OLD_MEMBERS
-from trouped.kv.migration.state import MIGRATION_RELEASE, Phase
+from trouped.kv.errors import MIGRATION_HAS_DATA
+from trouped.kv.migration.state import Phase
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
@@ -48,7 +47,6 @@ class Mirror(LoopActor):
         super().__init__(context)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
-        self._transport = TransportState(self.shm)
         self._directory = context.data_dir / "member" / "db"
         self._download = context.data_dir / "member" / "source-snapshot"
         self._source: Source | None = None
@@ -120,19 +118,14 @@ class Mirror(LoopActor):
         return self._replica
 
     def _may_copy(self, replica: Replica) -> bool:
-        """Whether the cluster has no data of its own, and all members can apply the steps."""
-        if replica.state.owner:
-            return True  # the migration has begun, so the transport excludes older members
-        has_old_member = 0 < self._transport.lowest_release <= MIGRATION_RELEASE
-        refusal = MIGRATION_OLD_MEMBERS.text if has_old_member else ""
-        refusal = MIGRATION_HAS_DATA.text if replica.has_own_data else refusal
+        """Whether the migration has begun, or the cluster has no data of its own."""
+        refusal = (
+            MIGRATION_HAS_DATA.text if replica.has_own_data and not replica.state.owner else ""
+        )
         if refusal and refusal != self._refusal:
             self.log.error("cannot follow the source", error=refusal)
         self._refusal = refusal
-        if refusal or self._task is not None:
-            return not refusal
-        with replica.reader.view() as view:
-            return view.release() >= MIGRATION_RELEASE
+        return not refusal
 
     def _propose(self, step: bytes) -> None:
         batch = encode_batch(0, 0, 0, bytes((Op.FOLLOW,)), [step])

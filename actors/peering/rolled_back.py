@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final, NoReturn
 
-from trouped.actors.peering.plaintext_fallback import is_marked, mark
+from trouped.actors.peering.markers import is_marked, mark
 from trouped.storage.fs.failures import LostDataError
 
 ROLLED_BACK: Final = Path("member", "rolled-back")

@@ -1,7 +1,7 @@
 """Peer TLS (mTLS): builds TLS contexts from etcd's --peer-* flags and checks certificates.
 
 The certificate files are checked for changes before each handshake, as they are for clients
-(net/tls/certificates.py). The rules for plaintext are in plaintext_fallback.py.
+(net/tls/certificates.py). The rules for plaintext are in transport/peers/plaintext_policy.py.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from trouped.actors.peering.address_check import AddressCheck
 from trouped.actors.peering.http import PeerHttpEndpoints
-from trouped.actors.peering.plaintext_fallback import is_marked, may_fall_back
+from trouped.actors.peering.markers import is_marked
 from trouped.base.actor_config import ActorConfig
 from trouped.environment import env
 from trouped.net.go_syntax import quote
@@ -179,16 +179,13 @@ class PeerTls:
 
 
 def tunnel_settings(
-    tls: PeerTls, config: ActorConfig, data_dir: Path, socket_dir: Path, secure: tuple[int, ...]
+    tls: PeerTls, data_dir: Path, socket_dir: Path, secure: tuple[int, ...]
 ) -> TunnelSettings:
     """Return the settings of the member's TLS tunnel; `secure` are its TLS listening sockets."""
-    is_unsafe = config.unsafe_peer_plaintext
     return TunnelSettings(
         socket_dir=socket_dir,
         security=tls,
         descriptors=secure,
-        plaintext=is_unsafe or may_fall_back(data_dir),
-        keeps_plaintext=is_unsafe,
         accepts_http_peers=not is_marked(data_dir),
     )
 

@@ -18,8 +18,7 @@ Rules:
 4. The file is trusted only if its SHA-256 and its contents match the Offer
    (storage.maintenance.snapshot.verify).
 5. A receiver that has part of any snapshot starts at 0, and the sender omits the blocks that are
-   the same (delta.py). Releases up to 0.4 lack the fields that have defaults. With them, only the
-   same snapshot resumes, at the end of the partial file.
+   the same (delta.py).
 
 The message tags are separate from those used inside a member (actors/wire.py), because peers may
 run another trouped release. Tags are never reused, and new fields are only appended.
@@ -28,7 +27,6 @@ run another trouped release. Tags are never reused, and new fields are only appe
 from __future__ import annotations
 
 from typing import Any, Final, cast
-from zlib import crc32
 
 import msgpack
 from google_crc32c import value as crc32c
@@ -62,7 +60,7 @@ class Offer:
     size: int
     checksum: bytes
     payload: bytes
-    can_omit: bool = False
+    can_omit: bool = True  # read only by releases up to 0.6
     has_page_checksums: bool = False
 
 
@@ -77,12 +75,12 @@ class Accept:
     offset: int
     sums: bytes = b""
     """The checksums of the blocks that the receiver has from `offset` on."""
-    knows_crc32c: bool = False
+    knows_crc32c: bool = True  # read only by releases up to 0.6
 
 
 @frozen
 class Chunk:
-    """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32 or CRC-32C."""
+    """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32C."""
 
     id: int
     offset: int
@@ -167,4 +165,4 @@ def is_valid_chunk(chunk: Chunk, size: int) -> bool:
     """Return whether a chunk has the right CRC and fits into a file of `size` bytes."""
     length = len(chunk.data)
     fits = 0 < length <= CHUNK_BYTES_MAX and 0 <= chunk.offset <= size - length
-    return fits and any(crc(chunk.data) == chunk.crc for crc in (crc32c, crc32))
+    return fits and bool(crc32c(chunk.data) == chunk.crc)

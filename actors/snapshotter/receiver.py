@@ -259,14 +259,12 @@ class SnapshotReceiver:
         self, sender: int, offer: Offer, announced: Announced, message: MsgSnap, now: float
     ) -> None:
         try:
-            descriptor = self._open_partial(announced, can_omit=offer.can_omit)
+            descriptor = self._open_partial(announced)
         except OSError as error:
             self.counts.failed += 1
             self.counts.sender = sender
             self._emit(sender, Done(offer.id, False, str(error)))
             return
-        present = self._files.size(descriptor)
-        offset = 0 if offer.can_omit else present
         self._incoming = _Incoming(
             sender=sender,
             id=offer.id,
@@ -275,24 +273,21 @@ class SnapshotReceiver:
             offer=offer,
             path=self._directory / announced.partial_name,
             descriptor=descriptor,
-            offset=offset,
-            basis=Basis(partial(self._files.pread, descriptor), present - offset),
-            digest=hashlib.sha256() if offer.has_page_checksums and not offset else None,
+            offset=0,
+            basis=Basis(partial(self._files.pread, descriptor), self._files.size(descriptor)),
+            digest=hashlib.sha256() if offer.has_page_checksums else None,
             began=now,
             last_heard=now,
         )
         self._answer(self._incoming, rewinds=True)
 
-    def _open_partial(self, announced: Announced, *, can_omit: bool) -> int:
+    def _open_partial(self, announced: Announced) -> int:
         """Open a snapshot's partial file, which is the leftover if that helps. Raises OSError."""
         files, path = self._files, self._directory / announced.partial_name
         if self._leftover is not None and self._leftover != announced:
             old, self._leftover = self._directory / self._leftover.partial_name, None
-            if can_omit:
-                files.rename(old, path)
-                self._leftover = announced
-            else:
-                unlink_gradually(old, files)
+            files.rename(old, path)
+            self._leftover = announced
         self.offered_bytes = announced.size
         missing = announced.size - (path.stat().st_size if self._leftover else 0)
         if missing > 0 and files.free_bytes(self._directory) < missing + SPARE_BYTES:
@@ -317,7 +312,7 @@ class SnapshotReceiver:
             self._fail(incoming, str(error))
             return
         if rewinds:
-            self._emit(incoming.sender, Accept(incoming.id, offset, sums, knows_crc32c=True))
+            self._emit(incoming.sender, Accept(incoming.id, offset, sums))
         else:
             self._emit(incoming.sender, Ack(incoming.id, offset, sums))
         if is_whole and incoming.verifying is None:

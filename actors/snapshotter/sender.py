@@ -27,7 +27,6 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
-from zlib import crc32
 
 from google_crc32c import value as crc32c
 
@@ -111,7 +110,6 @@ class _Transfer:
     rewound: bool = False
     sums: bytes = b""
     """The checksums of the blocks that the peer has from `acked` on."""
-    knows_crc32c: bool = False
     chunk_bytes: int = CHUNK_BYTES
     offered_at: Counter[int] = field(default_factory=Counter)
     """The values of `sent` at the unanswered Offers. An Offer travels behind those chunks."""
@@ -333,7 +331,7 @@ class SnapshotSender:
         if not transfer.snapshot.can_read(offset):
             self._end(transfer, False, "the receiver has restarted; the transfer will resume", now)
             return
-        transfer.sums, transfer.knows_crc32c = accept.sums, accept.knows_crc32c
+        transfer.sums = accept.sums
         has_lost_nothing = transfer.offered_at[offset] > 0
         transfer.offered_at -= Counter([offset])
         if not transfer.accepted or offset != transfer.acked:
@@ -385,7 +383,6 @@ class SnapshotSender:
                 snapshot.size,
                 snapshot.checksum,
                 transfer.payload,
-                can_omit=True,
                 has_page_checksums=snapshot.has_page_checksums,
             )
             self._emit(transfer.to, offer)
@@ -409,7 +406,7 @@ class SnapshotSender:
         length = min(transfer.chunk_bytes, snapshot.size - offset)
         data = snapshot.read(length, offset)
         assert len(data) == length, "the spilled snapshot has been truncated"
-        crc = crc32c(data) if transfer.knows_crc32c else crc32(data)  # six times as fast
+        crc = crc32c(data)
         data, omitted = omit_known(data, transfer.sums, offset - transfer.acked)
         self._next_chunk += len(data) / self._rate
         if not self._emit(transfer.to, Chunk(transfer.id, offset, crc, data, omitted)):

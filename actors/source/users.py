@@ -13,7 +13,7 @@ from trouped.actors.source.replica import Replica
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
-from trouped.kv.migration.state import NOTE_RELEASE, Step, note_step
+from trouped.kv.migration.state import Step, note_step
 from trouped.net.client.errors import CallError
 from trouped.policy.migration.auth_polls import AuthPolls, covers
 from trouped.policy.migration.identity import Position
@@ -89,8 +89,5 @@ class SourceUsers:
         after = await source.position(needs_history=False) if was_idle else None
         polls.record(before, auth, after, asyncio.get_running_loop().time())
         if was_idle or auth > copied:
-            with replica.reader.view() as view:
-                release = view.release()
-            if release >= NOTE_RELEASE:
-                self._propose(note_step(polls.note))
+            self._propose(note_step(polls.note))
         return auth

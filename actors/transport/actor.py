@@ -43,8 +43,8 @@ from trouped.actors.metrics.layout import (
 )
 from trouped.actors.peering.admission import check_own_data
 from trouped.actors.peering.joining import has_join_info, read_join_info
+from trouped.actors.peering.markers import is_marked, mark
 from trouped.actors.peering.origin_file import read_origin
-from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles
 from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.main import run
@@ -137,7 +137,7 @@ class Transport(Actor):
         self._members: list[PeerMember] = []
         self._identity: Identity | None = None
         self._tls: PeerTls | None = None
-        self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
+        self._is_tls_only = is_marked(context.data_dir)
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
         self._shared = TransportStateWriter(self.shm)
@@ -348,7 +348,7 @@ class Transport(Actor):
         check.act(now, {link.member.id for link in peers.active()})
 
     def _log_unhealthy(self) -> None:
-        """Log the excluded peers, and those that do not answer pings (as etcd's prober does)."""
+        """Log the peers that do not answer pings, as etcd's prober does."""
         assert self._peers is not None
         for link in self._peers.links.values():
             if link.active_since is None:
@@ -356,11 +356,6 @@ class Transport(Actor):
                     "prober detected unhealthy status",
                     **{"remote-peer-id": f"{link.member.id:x}"},
                     error=link.last_error,
-                )
-            elif self._peers.is_excluded(link):
-                self.log.warning(
-                    "peer's release is too old for a cluster started with --follow; upgrade it",
-                    **{"remote-peer-id": f"{link.member.id:x}"},
                 )
 
     def _read_members(self, now: float) -> None:
@@ -377,7 +372,7 @@ class Transport(Actor):
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
-                migration, alarms, rehash = view.migration(), view.alarms(), view.rehash()
+                alarms, rehash = view.alarms(), view.rehash()
                 members = [
                     PeerMember(
                         member.id,
@@ -405,7 +400,6 @@ class Transport(Actor):
             if self._peers is not None:
                 unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
-                self._peers.older_releases_from = migration.older_releases_from
                 self._peers.set_members(
                     members, past.removed, index=index, unknown_peers=unknown_peers
                 )
@@ -417,7 +411,7 @@ class Transport(Actor):
                 self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
                     self._tls.pages.update(*self._http_state)
-                self._limit_plaintext(release)
+                self._record_tls_only(self._peers)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
                     return
@@ -455,32 +449,16 @@ class Transport(Actor):
         delay = self._timing.election_seconds if own in {one.id for one in members} else 0.0
         return [unknown.member for unknown in found if now >= unknown.since + delay]
 
-    def _limit_plaintext(self, release: int) -> None:
-        """Permanently stop allowing plaintext peer connections once no member needs them.
-
-        A non-zero `release`, from the database, shows that all members run a release after 0.1, so
-        the fallback from TLS to plaintext ends. Marker files preserve each decision across
-        restarts; see actors/peering/plaintext_fallback.py.
-        """
-        assert self._peers is not None
-        if self.context.config.unsafe_peer_plaintext:
+    def _record_tls_only(self, peers: Peers) -> None:
+        """Make the refusal of plaintext outlast restarts, once no member needs plaintext."""
+        if self._is_tls_only or not peers.refuses_plaintext:
             return
-        if release:
-            self._peers.end_fallback()
-            self._mark(NO_FALLBACK)
-        if self._peers.refuses_plaintext and self._mark(TLS_ONLY):
-            self.log.info("no member needs plaintext: plaintext is refused from now on")
-
-    def _mark(self, marker: Path) -> bool:
-        """Create a marker file in the data directory; return whether this call created it."""
-        if marker in self._markers:
-            return False
         try:
-            mark(self.context.data_dir, marker)
+            mark(self.context.data_dir)
         except OSError:  # a full disk must not stop the transport; the next call tries again
-            return False
-        self._markers.add(marker)
-        return True
+            return
+        self._is_tls_only = True
+        self.log.info("no member needs plaintext: plaintext is refused from now on")
 
     def _start(self, members: list[PeerMember]) -> None:
         """Start listening, once the raft node has published the member and cluster ids."""
@@ -548,10 +526,8 @@ class Transport(Actor):
         own, config = self.context, self.context.config
         plain, secure = sort_listeners(settings.descriptors, config.speaks["peer"])
         self._tls = tls = PeerTls(config, self.log)
-        tunnel = tunnel_settings(tls, config, own.data_dir, own.run_dir, secure)
-        if tunnel.plaintext and not tunnel.keeps_plaintext:
-            self.log.warning("plaintext is allowed while a member may still run release 0.1")
-        elif secure and tunnel.accepts_http_peers and not tunnel.keeps_plaintext:
+        tunnel = tunnel_settings(tls, own.data_dir, own.run_dir, secure)
+        if secure and tunnel.accepts_http_peers:
             self.log.warning("plaintext is accepted while a member runs at an http:// peer URL")
         return replace(settings, descriptors=plain, tls=replace(tunnel, run_dir=settings.run_dir))
 

@@ -157,7 +157,6 @@ class Joins:
                 past=view.past(),
                 peers=self._liveness(now),
                 is_pristine=self._is_founder and self._raft.is_first == 1 and self._raft.term <= 1,
-                release=view.release(),
                 auth_enabled=bool((view.auth or 0) & 1),
                 authenticates_peers=self._authenticates_peers(),
                 token_digest=self._token_digest,
@@ -171,7 +170,6 @@ class Joins:
             member_id: Peer(
                 None if link.active_since is None else now - link.active_since,
                 now - max(link.created, link.heard, self._raft.heard_seconds(member_id)),
-                link.release,
                 link.applied_index,
             )
             for member_id, link in self._peers.links.items()

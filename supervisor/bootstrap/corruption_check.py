@@ -130,8 +130,7 @@ def _request_hashes(
                 _handle_hash_message(exchange, send, sender, payload)
         for peer in exchange.outstanding:
             link = peers.links[peer]
-            refuses = link.active_since is None and (link.failures or link.is_refused)
-            if refuses or (link.version and not link.release):  # a peer without `release` runs 0.1
+            if link.active_since is None and (link.failures or link.is_refused):
                 exchange.skip(peer)
     return exchange.answers
 

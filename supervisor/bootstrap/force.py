@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 
 from trouped.actors.peering.cluster_token import recorded_digest
+from trouped.actors.peering.markers import is_marked
 from trouped.actors.peering.origin_file import random_part, read_origin, write_origin
-from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.actors.raft_node.force_new_cluster import StoppedMember, stopped_member
 from trouped.base.start_error import StartError
 from trouped.base.wait_log import WaitLog

@@ -170,10 +170,8 @@ def peer_settings(
 
     with temporary_socket_directory(config.run_dir, os.environ) as directory:
         plain, secure = sort_listeners(settings.descriptors, [one.speaks for one in listeners])
-        actor_config = config.for_actors()
-        tunnel = tunnel_settings(
-            PeerTls(actor_config, log), actor_config, Path(config.data_dir), directory, secure
-        )
+        tls = PeerTls(config.for_actors(), log)
+        tunnel = tunnel_settings(tls, Path(config.data_dir), directory, secure)
         yield replace(settings, descriptors=plain, tls=tunnel)
 
 

@@ -19,11 +19,11 @@ from trouped.base.wait_log import REPEAT_SECONDS
 from trouped.daemon.log_sink import LogSink
 from trouped.environment import env
 from trouped.kv.identity import cluster_id
+from trouped.kv.version import TOO_OLD
 from trouped.net.listen import BoundSocket
 from trouped.policy.join.joiner import Found, Founding, Joined, Joiner
 from trouped.policy.join.protocol import Obstacle, Step
 from trouped.policy.join.recognition import JoinFlags
-from trouped.policy.join.steps import older_release
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
 from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
@@ -117,7 +117,7 @@ def _run_rounds(joiner: Joiner, channel: JoinChannel, sink: LogSink) -> Found | 
         now = env.monotonic()
         decision = joiner.decide(now)
         if channel.older_member:
-            decision = older_release(f"{channel.older_member:x}")
+            raise StartError(f"member {channel.older_member:x} {TOO_OLD}", REFUSED)
         if isinstance(decision, Found):
             channel.listen(LINGER_SECONDS)
             if joiner.knows_other_cluster:

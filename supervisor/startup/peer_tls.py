@@ -1,7 +1,6 @@
 """Checks the peer TLS files at startup, and generates them for --peer-auto-tls.
 
-It also updates the marker files in the data directory that say whether the member may still fall
-back to plaintext with peers that do not support TLS.
+A new member that listens with TLS is marked as one that never accepts plaintext there.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, mark
+from trouped.actors.peering.markers import mark
 from trouped.actors.peering.tls import settings_of
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
@@ -39,9 +38,8 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
             config = replace(config, peer_auto_tls=False)
         else:
             cert, key = own_certificate(config, sink, "peer", config.listen_peer_urls)
-            made = {"peer_cert_file": cert, "peer_key_file": key}
-            shown = {"peer_client_cert_file": cert, "peer_client_key_file": key}
-            config = replace(config, **made, **shown)
+            config = replace(config, peer_cert_file=cert, peer_key_file=key)
+            config = replace(config, peer_client_cert_file=cert, peer_client_key_file=key)
     described = (
         f"cert = {config.peer_cert_file}, key = {config.peer_key_file}, "
         f"client-cert={config.peer_client_cert_file}, client-key={config.peer_client_key_file}, "
@@ -56,7 +54,8 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
     except CertificateError as error:
         raise ConfigError.at_start(str(error)) from None
     warn_about_certificates(settings_of(config.for_actors())[0], sink)
-    _update_markers(config, sink, initialized=initialized)
+    if not initialized and any(url.scheme == "https" for url in config.listen_peer_urls):
+        mark(Path(config.data_dir))
     return config
 
 
@@ -76,19 +75,3 @@ def _check(config: Config) -> None:
     make_dialling_context(outbound)
     if config.peer_crl_file:
         revoked_serials(config.peer_crl_file)
-
-
-def _update_markers(config: Config, sink: LogSink, *, initialized: bool) -> None:
-    """Update the marker files in the data directory that forbid plaintext with peers.
-
-    A new member that listens on an https peer URL is marked as TLS-only. With
-    --unsafe-peer-plaintext, the markers are deleted instead.
-    """
-    data_dir = Path(config.data_dir)
-    listens = any(url.scheme == "https" for url in config.listen_peer_urls)
-    if config.unsafe_peer_plaintext:
-        for marker in (TLS_ONLY, NO_FALLBACK):
-            (data_dir / marker).unlink(missing_ok=True)
-        sink.log("warn", "--unsafe-peer-plaintext lets any host act as a peer, without TLS")
-    elif listens and not initialized:
-        mark(data_dir)

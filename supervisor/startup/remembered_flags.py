@@ -10,7 +10,7 @@ from typing import Final
 
 from trouped.actors.peering.cluster_token import record_digest, recorded_digest
 from trouped.actors.peering.joining import has_join_info, read_join_info
-from trouped.actors.peering.plaintext_fallback import is_marked, mark
+from trouped.actors.peering.markers import is_marked, mark
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.policy.join.recognition import DEFAULT_TOKEN, token_digest

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.actors.runtime.free_memory import use_one_arena
 from trouped.api.auth.root_password import read_root_password
 from trouped.base.image import IN_CONTAINER
@@ -215,10 +214,8 @@ def _prepare(
     is_forced = False
     if initialized:
         is_forced = _prepare_data(config, sink, bound.get("peer", ()))
-    else:
-        if not has_joined:
-            config = _find_cluster(config, sink, bound.get("peer", ()))
-        _rule_out_fallback(config)
+    elif not has_joined:
+        config = _find_cluster(config, sink, bound.get("peer", ()))
     remember_flags(config, sink, initialized=initialized)
     return replace(config, force_new_cluster=is_forced), initialized
 
@@ -279,22 +276,6 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
 
         bootstrap(config, peer, sink)
     return config
-
-
-def _rule_out_fallback(config: Config) -> None:
-    """Write a marker file that forbids this new member to fall back to plaintext with peers.
-
-    The fallback exists for members that may still have peers running trouped 0.1, which has no peer
-    TLS. The marker records that this member was created by a later release, and so does not get the
-    fallback. It is written even if the member has no peer TLS now, because the member may be given
-    peer TLS later. With --unsafe-peer-plaintext, no marker is written.
-    """
-    if config.unsafe_peer_plaintext:
-        return
-    try:
-        mark(Path(config.data_dir), NO_FALLBACK)
-    except OSError as error:
-        raise StartError(f"cannot write {NO_FALLBACK} in {config.data_dir}: {error}") from None
 
 
 def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> bool:

@@ -49,8 +49,7 @@ CLUSTER_ID: Final = cluster_id(MEMBER_IDS.values())
 PEERS: Final = (
     HEALTHY,
     DEAD,
-    Peer(None, 3.0, release=0, applied_index=0),
-    replace(HEALTHY, release=2),
+    Peer(None, 3.0, applied_index=0),
 )
 
 

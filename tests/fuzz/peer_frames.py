@@ -14,10 +14,10 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
-from zlib import crc32
 
 import msgpack
 import zmq
+from google_crc32c import value as crc32c
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.structures import ODD_VALUES
@@ -104,7 +104,9 @@ def _frame(choices: Choices, lane: int, counter: int, session: int = 5) -> bytes
         members = [[one, "name", _urls(choices), True, [], False] for one in (sender, OWN)]
         payload = _packed(choices, [9, members, 0x030700])
     else:
-        payload = choices.blob((wire.Probe(1, 0x030701, 0x030700, choices.below(4)).encode(),), 2)
+        payload = choices.blob(
+            (wire.Probe(1, 0x030701, 0x030700, choices.below(4), 0, 6).encode(),), 2
+        )
     route = (CLUSTER, sender, 0 if choices.one_in(8) else OWN, session)
     return choices.damaged(wire.encode_frame(lane, route, counter, [payload] * choices.below(3)), 8)
 
@@ -204,7 +206,7 @@ def _snapshot(choices: Choices, folder: Path) -> None:
     messages = [[1, 7, len(content), checksum, codec.encode_peer(announcement)]]
     for offset in range(0, len(content), 32 << 10):
         chunk = bytes(content[offset : offset + (32 << 10)])
-        messages.append([3, 7, offset, crc32(chunk), chunk])
+        messages.append([3, 7, offset, crc32c(chunk), chunk])
     delivered: list[bytes] = []
     directory = folder / "follower"
     directory.mkdir()

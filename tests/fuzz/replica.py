@@ -54,7 +54,6 @@ class Replica(Backend):
             **dict.fromkeys(("db_bytes", "db_in_use_bytes", "quota_bytes"), 1),
             **dict.fromkeys(("leader", "member_id"), MEMBER_ID),
             is_leader=True,
-            lowest_release=RELEASE + 1,
             applier=self,
         )
         super().__init__(status=status)

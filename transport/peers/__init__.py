@@ -15,10 +15,8 @@ direct connection, which happens in these cases:
 
 - The member runs with --experimental-direct-peer-links=false or with CURVE keys (ZeroMQ's own
   encryption), or the peer has a unix:// URL.
-- The peer's pings have not yet advertised direct connections. A peer that runs an older trouped
-  release may never advertise them.
+- The peer's pings have not yet advertised direct connections.
 - The direct connection has broken, and has not been dialled again yet.
-- An https:// peer is being reached in plaintext, as a fallback from TLS.
 
 Injected network faults change no route: they apply to the direct connections too.
 

@@ -35,10 +35,9 @@ QUERY_BYTES_MAX: Final = 16 << 10
 ALL_MEMBERS: Final = 0
 """The destination of a query for every reachable member, including the local one."""
 NOT_CONNECTED: Final = "not connected"
-OLDER_RELEASE: Final = "runs an older release"
 NO_ANSWER: Final = "no answer"
 _EXIT_NOTICE: Final = b"exit notice"
-"""The client to which exit notices are addressed. Releases before 0.5 drop them silently."""
+"""The client to which exit notices are addressed."""
 
 Reply = Callable[[bytes], None]
 Serve = Callable[[bytes, Reply], None]
@@ -134,10 +133,7 @@ class DebugRelay:
         elif link is not None and link.can_be_queried:
             self._send(member, query)
         else:
-            is_older = link is not None and link.active_since is not None and not link.takes_debug
-            self._reply(
-                query.client, member, Answer(problem=OLDER_RELEASE if is_older else NOT_CONNECTED)
-            )
+            self._reply(query.client, member, Answer(problem=NOT_CONNECTED))
 
     def _start_serving(self, sender: int, query: _Payload) -> None:
         answer = query._replace(is_answer=True, received_ns=env.monotonic_ns())

@@ -33,13 +33,11 @@ class Lane(IntEnum):
     """Carries the hashes for the corruption check between the members' compactor actors.
 
     This traffic shares the connection that carries Raft heartbeats (that of the CONTROL lane).
-    Members that run trouped 0.1 do not know this traffic class.
     """
     DEBUG = 5
     """Carries the queries of the status page between the members' transport actors.
 
-    This traffic shares the connection of the SNAPSHOT lane, so it delays no Raft message. Members
-    that run trouped 0.1 or 0.2 do not know this traffic class.
+    This traffic shares the connection of the SNAPSHOT lane, so it delays no Raft message.
     """
 
 

@@ -21,6 +21,7 @@ class Failure(StrEnum):
     """The step at which a link fails. Members exchange the values."""
 
     HISTORY = "history"
+    RELEASE = "release"
     DNS = "dns"
     TLS = "tls"
     OTHER = "other"

@@ -27,7 +27,8 @@ Rules:
    (membership/one_shot.py).
 6. The member list is sent to any process that asks for it. The list is also sent to any peer that
    does not answer pings, because that peer may not know this member yet.
-7. No payload or probe is accepted from a process with another history (origin_check.py).
+7. No payload or probe is accepted from a process with another history (origin_check.py),
+   or from one whose release is too old (kv/version.py).
 """
 
 from __future__ import annotations
@@ -42,8 +43,7 @@ import zmq
 
 from trouped.base.log_limit import LogLimit
 from trouped.environment import env
-from trouped.kv.migration.state import MIGRATION_RELEASE
-from trouped.kv.version import RELEASE, VERSION
+from trouped.kv.version import OLDEST_PEER_RELEASE, RELEASE, TOO_OLD, VERSION
 from trouped.policy.link_estimate import LinkEstimate, network_seconds, patience
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal
 from trouped.transport.local.log import Logger
@@ -79,7 +79,6 @@ from trouped.transport.peers.origin_check import OriginCheck
 from trouped.transport.peers.peer import Link, PeerMember
 from trouped.transport.peers.plaintext_policy import (
     lists_plaintext_peer,
-    may_be_first_release,
     reaches_plaintext_peer,
 )
 from trouped.transport.peers.tcp.connection import PeerAddress
@@ -131,8 +130,6 @@ class Peers:
         """The samples of this member's state hash, which pings carry too."""
         self.token_key_check = 0
         """The check value of this member's JWT key, or 0. A negative one is confidential."""
-        self.older_releases_from: float = 0
-        """The applied index below which a peer of release 0.1 or 0.2 `is_excluded`."""
         self.membership_status = MembershipStatus.UNKNOWN
         """Whether this member is NEW or has run before (BOOTSTRAPPED), according to its peers.
 
@@ -297,56 +294,34 @@ class Peers:
         for link in self.links.values():
             link.dial(self._resolver, self.settings.keys, self._names, now)
 
-    # ---- plaintext fallback ----
+    # ---- plaintext ----
 
     @property
     def refuses_plaintext(self) -> bool:
         """Whether this member listens with TLS and will never again accept plaintext there."""
-        tunnel = self._tunnel
-        listens = self.settings.tls is not None and bool(self.settings.tls.descriptors)
-        return (
-            listens
-            and tunnel is not None
-            and not (tunnel.fallback.is_enabled or self._accepts_http_peers)
-        )
-
-    def end_fallback(self) -> None:
-        """Stop falling back from TLS to plaintext.
-
-        The fallback exists for peers that run trouped 0.1, which has no TLS. Call this method once
-        no member runs trouped 0.1.
-        """
-        if self._tunnel is not None:
-            self._tunnel.fallback.is_enabled = False
+        tls = self.settings.tls
+        return tls is not None and bool(tls.descriptors) and not self._accepts_http_peers
 
     def _limit_plaintext(self) -> None:
-        """Stop allowing plaintext on a member with peer TLS once no peer needs plaintext.
-
-        Plaintext is allowed in two cases, and each ends permanently:
-
-        - The fallback from TLS to plaintext ends when no peer can be running release 0.1, which has
-          no TLS.
-        - Inbound plaintext connections are no longer accepted when every peer has an https:// URL.
-          Until then, they are accepted only while a peer without such a URL really listens without
-          TLS.
+        """Accept plaintext at the TLS port only while a peer needs it (plaintext_policy.py).
 
         Only peers in the database's member list count. Nothing changes until that list includes
-        this member, or if --unsafe-peer-plaintext is set.
+        this member.
         """
-        tls, tunnel = self.settings.tls, self._tunnel
-        if tls is None or tunnel is None or tls.keeps_plaintext or not self._announcement:
+        if self._tunnel is None or not self._announcement:
             return
         links = [link for member_id, link in self.links.items() if member_id in self._listed]
-        tunnel.fallback.is_enabled = tunnel.fallback.is_enabled and may_be_first_release(links)
-        self._accepts_http_peers = self._accepts_http_peers and lists_plaintext_peer(links)
-        tunnel.fallback.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
+        self._accepts_http_peers = accepts = self._accepts_http_peers and lists_plaintext_peer(
+            links
+        )
+        self._tunnel.inbound.accepts_plaintext = accepts and reaches_plaintext_peer(links)
 
     # ---- sending ----
 
     def send(self, to: Sequence[int], lanes: Sequence[int], payloads: Sequence[bytes]) -> None:
         """Send `payloads[i]` to member `to[i]` on lane `lanes[i]`, without blocking.
 
-        A payload for an unknown or excluded member is counted as dropped.
+        A payload for an unknown or refused member is counted as dropped.
         """
         now = env.monotonic()
         table = self.faults.table
@@ -356,13 +331,7 @@ class Peers:
             too_long = len(payload) + HEADER.size + 4 > self.settings.frame_bytes_max
             if too_long:
                 self._log_too_long(now, member_id, len(payload))
-            if (
-                link is None
-                or too_long
-                or (lane == Lane.HASH and not link.release)
-                or self.is_excluded(link)
-                or link.is_refused
-            ):
+            if link is None or too_long or link.is_refused:
                 self._note_dropped(link, [lane])
                 continue
             fault = self.faults.of(member_id, now, lane, payload) if table else None
@@ -371,13 +340,6 @@ class Peers:
                 touched[connection] = None
         for connection in touched:
             connection.flush(now)
-
-    def is_excluded(self, link: Link) -> bool:
-        """Whether a peer gets only pings, because it may be too old for the cluster's migration.
-
-        A peer's release counts as 0 until the peer has reported it.
-        """
-        return link.release < MIGRATION_RELEASE and link.applied_index < self.older_releases_from
 
     def _put(
         self, link: Link, now: float, lane: int, payload: bytes, fault: Fault | None
@@ -638,6 +600,10 @@ class Peers:
             if probe.membership_status == MembershipStatus.REMOVED:
                 self._note_removal(probe)
                 continue
+            link.is_too_old = probe.release < OLDEST_PEER_RELEASE
+            if link.is_too_old:  # without a verdict on its origin, none of its frames passes
+                self._reject(Reason.VERSION, f"member {link.member.id:x} {TOO_OLD}")
+                continue
             if not self.origins.judge(link, header.session, probe, now):
                 self._reject(Reason.ORIGIN, f"member {link.member.id:x}")
                 continue
@@ -795,8 +761,7 @@ class Peers:
         """
         if self.settings.run_dir is None:
             return []
-        links = [link for link in self.active() if not self.is_excluded(link)]
-        return [link.peer_address for link in links if link.peer_address is not None]
+        return [link.peer_address for link in self.active() if link.peer_address is not None]
 
     # ---- statistics ----
 

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.kv.version import TOO_OLD
 from trouped.policy.link_estimate import patience
 from trouped.policy.origin.gate import Refusal
 from trouped.transport.peers.address import Resolver, split_urls
@@ -37,7 +38,7 @@ class PeerMember:
     """A cluster member, as the peer transport sees it.
 
     `name` is empty until the member has published it. `bootstrapped` means that the member has run
-    and has published its client URLs. Announcements from older releases omit `client_urls`.
+    and has published its client URLs.
     """
 
     id: int
@@ -111,6 +112,8 @@ class Link:
         self.release = 0
         self.last_release: int | None = None
         """The release that the peer has last reported. It outlasts silence."""
+        self.is_too_old = False
+        """Whether the latest probe in this peer's name was refused for its release."""
         self.takes_direct = False
         """Whether the peer reports that its raft node accepts direct connections."""
         self.takes_debug = False
@@ -140,8 +143,8 @@ class Link:
 
     @property
     def is_refused(self) -> bool:
-        """Whether the peer has another history. It then gets only pings, which tell it so."""
-        return self.refusal is not None and self.active_since is None
+        """Whether the peer has another history, or is too old. It then gets only pings."""
+        return (self.is_too_old or self.refusal is not None) and self.active_since is None
 
     @property
     def can_be_queried(self) -> bool:
@@ -160,8 +163,6 @@ class Link:
         target = connection.target
         if not (self.takes_direct and connection.up and target and target.port):
             return None
-        if target.is_secure != (connection.protection == "tls"):
-            return None  # the link still uses the plaintext fallback
         address = urlsplit(target.endpoint).hostname or ""
         return PeerAddress(self.member.id, target.host, address, target.port, target.is_secure)
 
@@ -190,6 +191,8 @@ class Link:
         return self._failure()[1]
 
     def _failure(self) -> tuple[Failure, str]:
+        if self.is_too_old:
+            return Failure.RELEASE, f"the peer {TOO_OLD}"
         if refusal := self.refusal:
             text = f"the two members have different histories, because {refusal.reason}"
             return Failure.HISTORY, text
@@ -217,7 +220,7 @@ class Link:
         self.disconnected += self.active_since is not None
         self.active_since = None
         self.version = self.cluster_version = self.release = 0
-        self.takes_direct = self.tls_only = False
+        self.takes_direct = self.tls_only = self.is_too_old = False
 
     def _valid_keys(self, keys: Keys | None, names: Collection[str]) -> list[bytes]:
         if keys is None:

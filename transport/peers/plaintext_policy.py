@@ -1,8 +1,8 @@
 """Decides whether a member that has peer TLS must still allow plaintext peer connections.
 
-Plaintext is needed in two cases: while a peer may be running trouped 0.1, which has no TLS, and
-while a peer still has an http:// URL. The functions here detect each case from the state of the
-connections to the peers. actors/peering/plaintext_fallback.py records when each case has ended.
+While a cluster moves to https:// one member at a time, the members that still have http:// URLs
+have no certificate, so their plaintext connections are accepted. Once every peer has an https://
+URL, that ends for good, and a marker records it (actors/peering/markers.py).
 """
 
 from __future__ import annotations
@@ -11,15 +11,6 @@ from collections.abc import Iterable
 
 from trouped.transport.peers.address import is_secure
 from trouped.transport.peers.peer import Link
-
-
-def may_be_first_release(links: Iterable[Link]) -> bool:
-    """Return whether any peer may be running trouped 0.1, which cannot use TLS.
-
-    A peer is suspected of running 0.1 if it has been started at least once and this member has no
-    working TLS connection to it.
-    """
-    return any(link.member.bootstrapped and not _uses_tls(link) for link in links)
 
 
 def lists_plaintext_peer(links: Iterable[Link]) -> bool:
@@ -44,7 +35,3 @@ def reaches_plaintext_peer(links: Iterable[Link]) -> bool:
 
 def _has_no_tls_url(link: Link) -> bool:
     return not any(map(is_secure, link.member.urls))
-
-
-def _uses_tls(link: Link) -> bool:
-    return any(one.up and one.protection == "tls" for one in link.connections)

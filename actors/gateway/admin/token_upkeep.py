@@ -11,9 +11,6 @@ new one. The ages are saved in the data directory and survive restarts.
 The leader deletes a token when its age reaches twice the TTL. The margin leaves time for renewals
 that are in flight. The deletion keeps a member that joins later from taking the expired token for a
 new one.
-
-This module proposes only requests that trouped 0.2 applies in the same way as later releases, so
-the members of a mixed cluster do not diverge.
 """
 
 from __future__ import annotations

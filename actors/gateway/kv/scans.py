@@ -59,8 +59,6 @@ WRITE_ADVICE: Final = (
 )
 WRITE_COPIES: Final = 2
 """How many times their size the pairs in a write's response may take, if they are sorted."""
-UNPAGED_WRITE_COPIES: Final = 8
-"""The same for all pairs that a write reads, on a member of release 0.4 (kv/write_reads.py)."""
 Finished = Callable[[int, int, int, int], None]
 Authorize = Callable[[View], None]
 """Raises EtcdError unless the users and roles in a view allow a read."""
@@ -201,9 +199,9 @@ class Scans:
         job.ended = ended
         self.start(call, job)
 
-    def write_reads_bytes_max(self, *, is_paged: bool) -> int:
+    def write_reads_bytes_max(self) -> int:
         """Return the most that a write may read."""
-        return self._memory.list_bytes_max // (WRITE_COPIES if is_paged else UNPAGED_WRITE_COPIES)
+        return self._memory.list_bytes_max // WRITE_COPIES
 
     def start_measuring(
         self, call: Call, reads: TxnRequest, bytes_max: int, view: View, write: Callable[[], None]

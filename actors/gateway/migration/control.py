@@ -21,7 +21,7 @@ from google.protobuf.wrappers_pb2 import BytesValue, UInt64Value
 from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
 from trouped.api.auth.admin_only import as_root
 from trouped.api.backend import Backend
-from trouped.kv.errors import MIGRATION_COPYING, MIGRATION_OLD_MEMBERS, Code, EtcdError, by_text
+from trouped.kv.errors import MIGRATION_COPYING, Code, EtcdError, by_text
 from trouped.kv.migration.state import OVERTAKEN, Phase, Verb
 from trouped.net.client.errors import CallError
 from trouped.net.grpc.call import Call
@@ -65,8 +65,6 @@ class MigrationControl:
         migration, relay = self._migration, self._migration.relay
         if verb is not None and not migration.replica.is_promoted:
             relay.check_serving()
-            if relay.has_old_member:
-                raise EtcdError(MIGRATION_OLD_MEMBERS)
             # Such a request would wait for some later leader, and then run unattended.
             is_new = verb == Verb.PROMOTE and number > migration.replica.state.attempt
             if is_new and not await self._has_mirror():
@@ -114,8 +112,6 @@ class MigrationControl:
         if position is not None and (before.phase, before.attempt) == (state.phase, state.attempt):
             is_fenced = bool(own_fences(state, position.corrupt))
         refusal, compared = relay.refusal(), state.comparison
-        if relay.has_old_member and not replica.is_promoted:
-            refusal = MIGRATION_OLD_MEMBERS
         return {
             "phase": Phase(state.phase).name.lower(),
             "source_cluster_id": f"{state.source_id:x}",

@@ -70,7 +70,6 @@ class MigrationDispatcher:
             source,
             SourceUsers(source, self.replica, self._send_step),
             self.replica,
-            lowest_release=lambda: status.lowest_release,
             subscribe=self._subscribe,
         )
         self.watch_calls: set[Call] = set()
@@ -162,7 +161,7 @@ class MigrationDispatcher:
         if response is None:
             self.local.propose(op, request, answer)
             return
-        if op == Op.COMPACT and not self.relay.has_old_member:
+        if op == Op.COMPACT:
             revision = pb.CompactionRequest.FromString(request).revision
             await self.take_step(Verb.COMPACT, revision)
         self.local.deliver(answer, *response)

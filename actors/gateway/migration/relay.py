@@ -22,7 +22,7 @@ from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv import errors
 from trouped.kv.errors import Code, EtcdError
-from trouped.kv.migration.state import ENDED, MIGRATION_RELEASE, OVERTAKEN, Phase
+from trouped.kv.migration.state import ENDED, OVERTAKEN, Phase
 from trouped.net.client.errors import CallError
 from trouped.net.grpc.rpcs import RPCS
 from trouped.policy.migration import fences
@@ -44,7 +44,6 @@ class Relay:
         users: SourceUsers,
         replica: Replica,
         *,
-        lowest_release: Callable[[], int],
         subscribe: Callable[[], None],
     ) -> None:
         """`subscribe()` asks for commits to be applied on this member without delay."""
@@ -52,7 +51,6 @@ class Relay:
         self._users = users
         self._config = config
         self._replica = replica
-        self._lowest_release = lowest_release
         self._subscribe = subscribe
         self._waiting: list[asyncio.Future[tuple[int, int]]] = []
         self._prober: asyncio.Task[None] | None = None
@@ -64,18 +62,11 @@ class Relay:
         """Whether the source has recently failed to answer a read's question."""
         return asyncio.get_running_loop().time() < self._probe_failed_at + PROBE_SECONDS
 
-    @property
-    def has_old_member(self) -> bool:
-        """Whether a member runs a release that cannot apply the steps of a migration."""
-        return 0 < self._lowest_release() <= MIGRATION_RELEASE
-
     def refusal(self) -> errors.Status | None:
         """Return why clients cannot be served, if they cannot."""
         replica = self._replica
         if replica.refresh().phase == Phase.COPYING:
-            if replica.has_own_data:
-                return errors.MIGRATION_HAS_DATA
-            return errors.MIGRATION_OLD_MEMBERS if self.has_old_member else errors.MIGRATION_COPYING
+            return errors.MIGRATION_HAS_DATA if replica.has_own_data else errors.MIGRATION_COPYING
         return None if self._config.follow or replica.is_promoted else errors.MIGRATION_NO_FLAG
 
     def breakdown(self) -> errors.Status | None:

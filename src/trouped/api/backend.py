@@ -274,13 +274,6 @@ class MemberStatus(Protocol):
         """The database's space quota, in bytes."""
 
     @property
-    def lowest_release(self) -> int:
-        """The number of the oldest trouped release that any member runs, plus one.
-
-        The offset leaves the value 0 to mean that the release of some member is not known yet.
-        """
-
-    @property
     def no_space(self) -> bool:
         """Whether the disk is full."""
 

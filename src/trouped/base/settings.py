@@ -461,7 +461,7 @@ class Settings(Generic[U]):
         "", "Directory with every member's public CURVE key, as NAME.pub."
     )
     unsafe_peer_plaintext: bool = flag(
-        "false", "Allow plaintext with peers that do not support TLS; for rolling back to 0.1."
+        "false", "Accepted without effect; it served rollbacks to 0.1.", has_effect=False
     )
 
     flag = section("Deprecated")

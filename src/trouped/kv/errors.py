@@ -318,11 +318,7 @@ MIGRATION_HAS_DATA: Final = _error(
     Code.FAILED_PRECONDITION,
     "trouped: --follow needs a new cluster, but this one has keys or users of its own",
 )
-MIGRATION_OLD_MEMBERS: Final = _error(
-    75,
-    Code.FAILED_PRECONDITION,
-    "trouped: a member of an older release cannot follow a source; upgrade it",
-)
+# Releases up to 0.6 used the number 75.
 MIGRATION_NO_FLAG: Final = _error(
     76,
     Code.UNAVAILABLE,

@@ -24,6 +24,14 @@ those two features make before they act. Level 5 adds origins and the comparison
 Level 6 adds the rehash, the reports for leader placement, and early commits.
 """
 
+OLDEST_PEER_RELEASE: Final = 5
+"""The feature level of the oldest release that can share a cluster with this one: two before it."""
+TOO_OLD: Final = (
+    "runs a trouped release before 0.5: upgrade every member to 0.6 first, or stop all members and "
+    "upgrade them together (docs/operate/upgrade.md#older-releases)"
+)
+"""What is said about a peer that is refused for its release."""
+
 MIN_CLUSTER_VERSION: Final = "3.0.0"
 """The oldest cluster version that a member of this version can join."""
 

@@ -20,6 +20,8 @@ COMMITS: Final = {
     "0.6": "f509c89",
 }
 LATEST: Final = tuple(COMMITS)[-1]
+PEERS: Final = tuple(COMMITS)[-2:]
+"""The releases that can share a cluster with this one."""
 WITH_BACKUP: Final = tuple(COMMITS)[2:]
 """The releases that have a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.upgrade.releases import samples
+from tests.compat.upgrade.releases import PEERS, WITH_BACKUP, samples
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
 from tests.support.backup.checks import restorable_revision, wait_archived
 from tests.support.backup.source import restored, state_of
@@ -22,8 +22,7 @@ from trouped.storage.archive.clock import now_ms
 from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.snapshots import list_snapshots
 
-VERSIONS = ["0.3", "0.4", "0.5", "0.6"]
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.parametrize("version", VERSIONS)]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def backup(binary, *arguments):
@@ -39,6 +38,7 @@ def lead(cluster, member):
     return cluster.leader() is member
 
 
+@pytest.mark.parametrize("version", WITH_BACKUP)
 def test_released_member_continues_its_released_backup(tmp_path, version):
     folder = tmp_path / "archive"
     bucket, member = DirectoryBucket(folder), Member(tmp_path, name="m1")
@@ -61,6 +61,7 @@ def test_released_member_continues_its_released_backup(tmp_path, version):
     assert restored(bucket, tmp_path, time_ms=now_ms()) == state_of(member.data_dir / "member/db")
 
 
+@pytest.mark.parametrize("version", PEERS)
 def test_leaders_of_both_releases_take_turns_in_one_chain(released, tmp_path, version):
     old, new, folder = released(version), trouped_binary(), tmp_path / "archive"
     bucket, points = DirectoryBucket(folder), []

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.upgrade.releases import PEERS
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
 from tests.support.migration.clusters import Target, etcd_cluster
 from trouped.etcdpb import rpc_pb2 as pb
@@ -15,7 +16,7 @@ from trouped.pytest_trouped.member import trouped_binary
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("version", ["0.3", "0.4", "0.5", "0.6"])
+@pytest.mark.parametrize("version", PEERS)
 def test_migration_goes_on_through_a_rolling_upgrade_and_a_downgrade(
     released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:
@@ -27,7 +28,7 @@ def test_migration_goes_on_through_a_rolling_upgrade_and_a_downgrade(
             assert "Traceback" not in member.log
             member.binary = binary
             member.restart()
-            role = pb.AuthRoleAddRequest(name=str(number))  # which makes release 0.4 store a note
+            role = pb.AuthRoleAddRequest(name=str(number))
             assert theirs.raw("/etcdserverpb.Auth/RoleAdd", role.SerializeToString()).ok
             for one in target.members:
                 put, client = pb.PutRequest(key=b"%d" % number), target.client(one)

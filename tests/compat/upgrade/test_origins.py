@@ -1,4 +1,4 @@
-"""Origins beside the data directories and members of a release that knows none."""
+"""Origins beside the data directories of a release that knows none."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trouped.pytest_trouped.member import trouped_binary
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 
-def test_a_restored_cluster_refuses_old_data_of_0_4_but_survives_downgrades(
+def test_a_restored_cluster_refuses_old_data_of_0_4(
     released: Callable[[str], str], tmp_path: Path
 ) -> None:
     old, new = released("0.4"), trouped_binary()
@@ -36,9 +36,6 @@ def test_a_restored_cluster_refuses_old_data_of_0_4_but_survives_downgrades(
         assert_refused(third, NEVER_RAN)
 
         restore(cluster, third)
-        for member, binary in ((third, old), (first, old), (third, new), (first, new)):
-            member.stop()
-            member.binary = binary
-            assert serve(cluster, *cluster.members) == {b"alice"}
+        assert serve(cluster, *cluster.members) == {b"alice"}
         origin = str(read_origin(second.data_dir))
         cluster.wait_for(lambda: str(read_origin(third.data_dir)) == origin, "it has the origin")

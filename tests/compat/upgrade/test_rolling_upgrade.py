@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.upgrade.releases import PEERS
 from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags
 from tests.support.cluster_faults.direct_links import wait_joined
 from tests.support.cluster_faults.history import History
@@ -22,7 +23,6 @@ from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
-REFUSES_PLAINTEXT = "plaintext is refused from now on"
 KEYS = [PREFIX + b"%02d" % number for number in range(20)]
 PAUSE_SECONDS = 0.02
 WRITES = 50
@@ -52,13 +52,6 @@ def observed(cluster: Cluster) -> Iterator[Load]:
     assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
 
 
-def add_role(cluster: Cluster) -> str:
-    """Send the first member a RoleAdd request, which members of release 0.1 cannot apply."""
-    request = pb.AuthRoleAddRequest(name="r").SerializeToString()
-    path = "/etcdserverpb.Auth/RoleAdd"
-    return str(cluster.client(cluster.members[0]).raw(path, request))
-
-
 def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
     """Stop each member and start it as another version; the others go on taking writes."""
     for member in members:
@@ -71,27 +64,9 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "links"),
-    [
-        ("0.1", "plaintext"),
-        ("0.1", "keys"),
-        ("0.2", "plaintext"),
-        ("0.2", "tls"),
-        ("0.2", "keys"),
-        ("0.3", "plaintext"),
-        ("0.3", "tls"),
-        ("0.3", "keys"),
-        ("0.4", "plaintext"),
-        ("0.4", "tls"),
-        ("0.4", "keys"),
-        ("0.5", "plaintext"),
-        ("0.5", "tls"),
-        ("0.5", "keys"),
-        ("0.6", "plaintext"),
-        pytest.param("0.6", "tls", marks=pytest.mark.slow),
-        pytest.param("0.6", "keys", marks=pytest.mark.slow),
-    ],
+    "links", ["plaintext", *(pytest.param(one, marks=pytest.mark.slow) for one in ("tls", "keys"))]
 )
+@pytest.mark.parametrize("version", PEERS)
 def test_upgrade_and_downgrade_under_load_lose_nothing(
     released: Callable[[str], str], tmp_path: Path, version: str, links: str
 ) -> None:
@@ -107,62 +82,14 @@ def test_upgrade_and_downgrade_under_load_lose_nothing(
         if links == "tls":
             assert all(is_refused(member.peer_port) for member in cluster.members)
 
-        replace(cluster.members[1:2], old, load)
-        if version == "0.1":
-            assert "upgrade them" in add_role(cluster)
-        replace(cluster.members[::2], old, load)
-
-
-def test_members_with_peer_tls_flags_switch_to_tls_and_can_be_downgraded(
-    released: Callable[[str], str], tmp_path: Path
-) -> None:
-    first_release = released("0.1")
-    made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path))
-    with of_release(made, first_release) as cluster, observed(cluster) as load:
-        replace(cluster.members, trouped_binary(), load)
-        for member in cluster.members:
-            cluster.wait_for(lambda one=member: REFUSES_PLAINTEXT in one.log, member.name, 60)
-            assert is_refused(member.peer_port)
-        wait_joined(cluster)
-
-        for member in cluster.members:
-            member.flags.append("--unsafe-peer-plaintext")
-        replace(cluster.members, trouped_binary(), load)
-        for member in cluster.members:
-            member.flags.remove("--unsafe-peer-plaintext")
-        replace(cluster.members, first_release, load)
+        replace(cluster.members, old, load)
 
 
 def is_refused(port: int) -> bool:
-    """Send release 0.1's plaintext greeting to a peer port; return whether it disconnects."""
+    """Send ZeroMQ's plaintext greeting to a peer port; return whether it disconnects."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as plain:
         plain.sendall(b"\xff" + bytes(8) + b"\x7f")
         try:
             return plain.recv(1) == b""
         except ConnectionResetError:
             return True
-
-
-def test_members_of_the_first_release_are_not_accused_of_corruption(
-    released: Callable[[str], str], tmp_path: Path
-) -> None:
-    first_release = released("0.1")
-    flags = ["--corrupt-check-time=500ms", "--compact-hash-check-time=500ms"]
-    flags += ["--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"]
-    with (
-        of_release(Cluster(tmp_path, flags=flags), first_release) as cluster,
-        Load(History(), cluster.endpoints, pause=PAUSE_SECONDS) as load,
-    ):
-        replace(cluster.members[:2], trouped_binary(), load)
-        while (leader := cluster.leader()).binary == first_release:
-            leader.restart()
-        client = cluster.client(leader)
-        client.call(pb.CompactionRequest(revision=client.put(b"k", b"v")), pb.CompactionResponse)
-        for text in (
-            'finished peer corruption check","number-of-peers-checked":1',
-            "was not able to check all peers",
-        ):
-            cluster.wait_for(lambda text=text: text in leader.log, text, 60)
-
-        assert client.call(pb.AlarmRequest(), pb.AlarmResponse).alarms == []
-        assert "actor crashed" not in cluster.members[2].log

@@ -1,4 +1,4 @@
-"""Snapshots travel between this version and each release, in both directions."""
+"""Snapshots travel between this version and each of the last two, in both directions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.compat.upgrade.releases import COMMITS
+from tests.compat.upgrade.releases import PEERS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -15,7 +15,7 @@ EVERYTHING = pb.RangeRequest(key=b"0", range_end=b"a", serializable=True)
 
 
 @pytest.mark.parametrize("old", ["sender", "receiver"])
-@pytest.mark.parametrize("version", COMMITS)
+@pytest.mark.parametrize("version", PEERS)
 def test_a_new_member_gets_a_snapshot(released, tmp_path, version, old):
     cluster = Cluster(tmp_path, 1, flags=["--snapshot-count=10", "--snapshot-catchup-entries=1"])
     (leader,) = cluster.members

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.upgrade.releases import PEERS
 from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags
 from tests.compat.upgrade.upgrade_with_auth_setup import (
     add_user,
@@ -58,7 +59,8 @@ def check_replicas(cluster: Cluster, root: str) -> None:
     assert users[0] == users[1] == users[2]
 
 
-@pytest.mark.parametrize("version", ["0.2", "0.4"])
+@pytest.mark.slow
+@pytest.mark.parametrize("version", PEERS)
 def test_access_is_the_same_at_all_members_during_an_upgrade(
     released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:

@@ -56,7 +56,7 @@ def assert_refused(member: ClusterMember, token: str, key: bytes, reason: str) -
 
 def enable_auth(member: ClusterMember) -> None:
     def is_accepted() -> bool:
-        """A new cluster of 0.2 refuses roles until it has heard from all members."""
+        """A new cluster refuses roles until it has heard from all members."""
         try:
             call(member, "", "Auth", pb.AuthRoleAddRequest(name="first"))
         except grpc.RpcError as error:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.cluster import Cluster
-from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, is_marked, may_fall_back
+from trouped.actors.peering.markers import is_marked
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import ClusterMember
 
@@ -41,9 +41,6 @@ def test_a_member_without_a_certificate_works_until_its_url_is_https(tmp_path: P
     tls += [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
     with Cluster(tmp_path) as cluster:
         first, second, last = cluster.members
-        assert all(is_marked(member.data_dir, NO_FALLBACK) for member in cluster.members)
-        (first.data_dir / NO_FALLBACK).unlink()  # like data of release 0.2
-        cluster.wait_for(lambda: not may_fall_back(first.data_dir), "the database rules out 0.1")
         for member in (first, second):
             update_url(cluster, member, through=member)
             restart(member, tls)

@@ -8,14 +8,14 @@ from typing import Any
 from trouped.kv.cluster import Member, Past
 from trouped.kv.identity import cluster_id
 from trouped.policy.join.recognition import JoinFlags
-from trouped.policy.join.steps import JOIN_RELEASE, JoinSteps, LocalState, Peer
+from trouped.policy.join.steps import JoinSteps, LocalState, Peer
 from trouped.policy.origin.identity import UNKNOWN
 
 TOKEN = "live"
 INITIAL_CLUSTER = {f"m{number}": [f"u{number}"] for number in (1, 2, 3)}
 CLUSTER_ID = cluster_id(JoinFlags("", (), INITIAL_CLUSTER, TOKEN).initial_ids().values())
-HEALTHY = Peer(60.0, 0.0, JOIN_RELEASE, 100)
-DEAD = Peer(None, 60.0, release=0, applied_index=0)
+HEALTHY = Peer(60.0, 0.0, 100)
+DEAD = Peer(None, 60.0, applied_index=0)
 
 
 def member(number: int, **changes: Any) -> Member:
@@ -37,7 +37,6 @@ def state(own: int = 1, *members: Member, **changes: Any) -> LocalState:
         "past": Past({}),
         "peers": peers | changes.pop("peers", {}),
         "is_pristine": False,
-        "release": JOIN_RELEASE,
         "auth_enabled": False,
         "authenticates_peers": False,
         "token_digest": "",

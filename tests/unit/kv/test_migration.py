@@ -16,7 +16,6 @@ from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATING
 from trouped.kv.lease_ops import encode_expiry
 from trouped.kv.migration.state import (
-    NO_MIGRATION,
     Phase,
     Step,
     Verb,
@@ -79,15 +78,6 @@ def test_nothing_local_changes_keys_leases_or_users_until_the_promotion(restarts
     assert driver.propose(put) == [-MIGRATING.number]
     driver.take(Verb.TAKE_OVER)
     assert driver.propose(put) == [6]
-
-
-def test_older_release_may_take_part_only_once_it_has_applied_the_promotion():
-    assert NO_MIGRATION.older_releases_from == 0
-    driver = Copy()
-    driver.send(Step(Verb.PROMOTE, (1, True)))
-    assert driver.state.older_releases_from > 1 << 64
-    driver.take(Verb.TAKE_OVER)
-    assert driver.state.older_releases_from == driver.store.load().progress.applied_index
 
 
 def test_cluster_with_keys_cannot_be_claimed():

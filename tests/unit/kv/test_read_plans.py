@@ -5,7 +5,7 @@ import pytest
 from trouped.etcdpb.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from trouped.kv.range import arrange, check_revision, fetch_limit, merged, sort_key
 from trouped.kv.txn import holds, is_small_txn
-from trouped.kv.write_reads import loaded_ranges
+from trouped.kv.write_reads import returned_ranges
 
 KEYS = {"key": b"a", "range_end": b"z"}
 
@@ -71,27 +71,21 @@ def ranged(**options):
 
 
 @pytest.mark.parametrize(
-    ("op", "whole", "paged"),
+    ("op", "returned"),
     [
-        ({"request_put": {"key": b"a"}}, None, None),
-        ({"request_delete_range": KEYS}, None, None),
-        ({"request_delete_range": KEYS | {"prev_kv": True}}, {}, {}),
-        ({"request_txn": {"compare": [{"key": b"a"}]}}, None, None),
-        ({"request_txn": {"compare": [KEYS]}}, {"keys_only": True}, None),
-        ({"request_txn": {"compare": [KEYS | {"target": "LEASE"}]}}, {"keys_only": True}, None),
-        ({"request_txn": {"compare": [KEYS | {"target": "VALUE"}]}}, {}, None),
-        (ranged(count_only=True), None, None),
-        (ranged(revision=-1), {}, {}),
-        (ranged(revision=4), {"revision": 4}, {"revision": 4}),
-        (ranged(limit=3), {"limit": 4}, {"limit": 3}),
-        (ranged(limit=3, sort_order="DESCEND"), {}, {"limit": 3}),
-        (ranged(keys_only=True), {"keys_only": True}, {"keys_only": True}),
-        (ranged(keys_only=True, sort_target="VALUE"), {}, {}),
+        ({"request_put": {"key": b"a"}}, None),
+        ({"request_delete_range": KEYS}, None),
+        ({"request_delete_range": KEYS | {"prev_kv": True}}, {}),
+        ({"request_txn": {"compare": [KEYS | {"target": "VALUE"}]}}, None),
+        (ranged(count_only=True), None),
+        (ranged(revision=-1), {}),
+        (ranged(revision=4), {"revision": 4}),
+        (ranged(limit=3, sort_order="DESCEND"), {"limit": 3}),
+        (ranged(keys_only=True), {"keys_only": True}),
+        (ranged(keys_only=True, sort_target="VALUE"), {}),
     ],
 )
-def test_the_ranges_that_an_applier_loads_with_and_without_pages(op, whole, paged):
-    request = TxnRequest(success=[op], failure=[op])
+def test_the_ranges_that_a_write_may_return(op, returned):
+    found = returned_ranges(TxnRequest(success=[op], failure=[op]))
 
-    for options, loaded in (({}, whole), ({"is_paged": True}, paged)):
-        expected = [] if loaded is None else [RangeRequest(**KEYS, **loaded)] * 2
-        assert list(loaded_ranges(request, **options)) == expected
+    assert list(found) == ([] if returned is None else [RangeRequest(**KEYS, **returned)] * 2)

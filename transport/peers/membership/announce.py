@@ -58,7 +58,7 @@ class MemberAnnouncement:
 
     @classmethod
     def decode(cls, data: bytes) -> MemberAnnouncement:
-        """Decode a member list from a peer on this or an older trouped release.
+        """Decode a member list from a peer.
 
         Raises ValueError if the payload is malformed.
         """

@@ -17,9 +17,9 @@ from typing import Final
 import zmq
 
 from trouped.environment import env
+from trouped.kv.version import OLDEST_PEER_RELEASE
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX
-from trouped.policy.join.steps import JOIN_RELEASE
 from trouped.policy.join.survey import Survey
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import (
@@ -59,7 +59,7 @@ class JoinChannel:
         The listening sockets in `settings` stay open after `close`.
         """
         self.older_member = 0
-        """The ID of a member of the joiner's cluster whose release has no joiners, or 0."""
+        """The ID of a member of the joiner's cluster whose release is too old, or 0."""
         self._settings = replace(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
         self._joiner = joiner
         self._log = log
@@ -137,7 +137,7 @@ class JoinChannel:
                 self._on_member_list(header, MemberAnnouncement.decode(payloads[-1]))
             elif header.lane == PING:
                 probe = decode_probe(payloads[0])
-                if probe is not None and probe.release < JOIN_RELEASE:
+                if probe is not None and probe.release < OLDEST_PEER_RELEASE:
                     self._note_older(header)
         except ValueError:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")

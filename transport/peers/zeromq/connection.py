@@ -335,8 +335,7 @@ class Connection:
     @property
     def protection(self) -> str:
         """The encryption in use: "tls", "curve" or "". Any thread may read it."""
-        tunnel_route = self._tunnel_route
-        if tunnel_route is not None and tunnel_route.plaintext_pair is None:
+        if self._tunnel_route is not None:
             return "tls"
         return "curve" if self._keys is not None else ""
 

@@ -2,11 +2,10 @@
 
     ZeroMQ -> Unix socket -> outbound tunnel == TLS ==> inbound tunnel -> Unix socket -> ZeroMQ
 
-`TlsTunnel` composes four parts:
+`TlsTunnel` composes three parts:
 
 - tunnel_outbound.py dials peers and checks their certificates;
 - tunnel_inbound.py accepts connections on the peer port and checks client certificates;
-- tunnel_fallback.py says when plaintext is still allowed;
 - tunnel_workers.py runs the threads.
 """
 
@@ -14,7 +13,6 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 from pathlib import Path
 
 from trouped.base.records import frozen
@@ -22,7 +20,6 @@ from trouped.transport.local.log import Logger
 from trouped.transport.peers.reject_log import RefusalLog
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_inbound import InboundTunnel
 from trouped.transport.peers.zeromq.tunnel_outbound import OutboundTunnel
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
@@ -37,10 +34,6 @@ class TunnelSettings:
     security: Security
     descriptors: tuple[int, ...] = ()
     """The listening sockets of the member's https:// peer URLs."""
-    plaintext: bool = False
-    """Whether to fall back to plaintext while a peer may run trouped 0.1, which has no TLS."""
-    keeps_plaintext: bool = False
-    """Whether the plaintext fallback stays enabled permanently (--unsafe-peer-plaintext)."""
     accepts_http_peers: bool = False
     """Whether members that are still at http:// URLs may connect in plaintext."""
     run_dir: Path | None = None
@@ -62,13 +55,11 @@ class TlsTunnel:
         self._descriptors = settings.descriptors
         self._refusals = refusals = RefusalLog()
         self._workers = workers = TunnelWorkers(settings.security)
-        self.fallback = PlaintextFallback(workers.relay, is_enabled=settings.plaintext)
         self.outbound = OutboundTunnel(
-            workers, self.fallback, refusals, timing=timing, socket_dir=settings.socket_dir
+            workers, refusals, timing=timing, socket_dir=settings.socket_dir
         )
         self.inbound = InboundTunnel(
             workers,
-            self.fallback,
             refusals,
             security=settings.security,
             timing=timing,
@@ -95,6 +86,4 @@ class TlsTunnel:
         """
         self._workers.tick()
         self._refusals.write(log)
-        self.fallback.close_forbidden(self.outbound.plaintext_pairs())
-        if self.fallback.should_retry_tls(time.monotonic()):
-            self.outbound.retry_tls()
+        self.inbound.close_forbidden()

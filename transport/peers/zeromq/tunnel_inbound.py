@@ -2,7 +2,7 @@
 
 | first bytes            | action                                                        |
 |------------------------|---------------------------------------------------------------|
-| ZeroMQ's greeting      | relayed to ZeroMQ, only if the plaintext fallback allows it   |
+| ZeroMQ's greeting      | relayed to ZeroMQ, only while a peer has an http:// URL       |
 | a raft node's GREETING | passed to the local raft node, which does the TLS handshake   |
 | a TLS handshake        | certificate checked, then relayed to ZeroMQ or served as HTTP |
 | anything else          | rejected and logged                                           |
@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.kv.version import TOO_OLD
 from trouped.transport.peers.frame import GREETING, ZMTP_FIRST_BYTE
 from trouped.transport.peers.reject_log import INBOUND_REJECTED, RefusalLog, remote_of
 from trouped.transport.peers.security import Security
@@ -25,12 +26,12 @@ from trouped.transport.peers.tcp.connection import RefusedError, hand_over
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.inbound_limit import InboundPairs, connect_to_zeromq
 from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
-from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
 
 HEAD_BYTES_MAX: Final = 16 * 1024
 _TLS_HANDSHAKE_RECORD: Final = b"\x16"
 _NO_HANDSHAKE: Final = "tls: first record does not look like a TLS handshake"
+_PLAINTEXT_PEER: Final = f"{_NO_HANDSHAKE}: the peer has no peer TLS, or {TOO_OLD}"
 
 
 class InboundTunnel:
@@ -39,7 +40,6 @@ class InboundTunnel:
     def __init__(
         self,
         workers: TunnelWorkers,
-        fallback: PlaintextFallback,
         refusals: RefusalLog,
         *,
         security: Security,
@@ -49,15 +49,24 @@ class InboundTunnel:
     ) -> None:
         self.refused = 0
         """The number of connections rejected so far."""
-        self._lock = threading.Lock()  # guards `refused`
+        self.accepts_plaintext = False
+        """Whether a peer still runs at an http:// URL. The tunnel's owner sets it."""
+        self._plaintext: list[Pair] = []
+        self._lock = threading.Lock()  # guards `refused` and `_plaintext`
         self._workers = workers
         self._relayed = InboundPairs(workers.relay)
-        self._fallback = fallback
         self._refusals = refusals
         self._security = security
         self._timing = timing
         self._zeromq_path = zeromq_path
         self._run_dir = run_dir
+
+    def close_forbidden(self) -> None:
+        """Close the plaintext connections, unless they are still accepted."""
+        with self._lock:
+            self._plaintext = [pair for pair in self._plaintext if pair.is_open]
+            for pair in () if self.accepts_plaintext else self._plaintext:
+                self._workers.relay.call(pair.close)
 
     def serve(self, remote: socket.socket) -> None:
         """Route one accepted connection, or log why it is rejected. Runs on a handshake thread."""
@@ -78,8 +87,10 @@ class InboundTunnel:
             first = remote.recv(1, socket.MSG_PEEK)
             if not first:
                 raise ConnectionAbortedError  # only a check of whether the port is open
-            if first == ZMTP_FIRST_BYTE and self._fallback.accepts_inbound:
-                self._fallback.track_inbound(self._relay_to_zeromq(remote, b""))
+            if first == ZMTP_FIRST_BYTE and self.accepts_plaintext:
+                pair = self._relay_to_zeromq(remote, b"")
+                with self._lock:
+                    self._plaintext.append(pair)
                 return
             run_dir = self._run_dir
             if run_dir is not None and remote.recv(len(GREETING), socket.MSG_PEEK) == GREETING:
@@ -87,7 +98,7 @@ class InboundTunnel:
                 return
             if first != _TLS_HANDSHAKE_RECORD:
                 remote.recv(READ_BYTES)  # closing with unread data would reset the connection
-                raise RefusedError(_NO_HANDSHAKE)
+                raise RefusedError(_PLAINTEXT_PEER if first == ZMTP_FIRST_BYTE else _NO_HANDSHAKE)
         tls = self._workers.handshake(remote, "")
         with self._workers.closing_on_error(tls):
             received = tls.recv(READ_BYTES)

@@ -20,18 +20,15 @@ import socket
 import ssl
 import threading
 from collections import defaultdict
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from trouped.transport.peers.frame import ZMTP_FIRST_BYTE
 from trouped.transport.peers.reject_log import PEER_REFUSED, RefusalLog
 from trouped.transport.peers.security import DISCONNECT_ERRORS
 from trouped.transport.peers.tcp.connection import RefusedError
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
-from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback, greets_in_plaintext
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
 
 BULK_TIMEOUT_FACTOR: Final = 10
@@ -44,7 +41,6 @@ BULK_DELAY_SECONDS: Final = 0.3
 REFUSED_RETRY_SECONDS: Final = 0.5
 """The delay before redialling a peer after either side has rejected the other's certificate."""
 ADDRESS_LOCKS_MAX: Final = 256
-_ZMTP_SIGNATURE: Final = ZMTP_FIRST_BYTE + bytes(8) + b"\x7f"
 _CLOSED_BY_PEER: Final = "the peer closed the connection after the TLS handshake; see its log"
 
 
@@ -75,13 +71,6 @@ class TunnelRoute:
         """Why the last attempt failed; "" after a success."""
         self.is_rejected = False
         """Whether the last attempt failed because either side rejected the other's TLS."""
-        self.plaintext_pair: Pair | None = None
-        """The latest connection, open or closed, if it fell back to plaintext."""
-
-    @property
-    def uses_plaintext(self) -> bool:
-        """Whether the route has an open connection without TLS."""
-        return self.plaintext_pair is not None and self.plaintext_pair.is_open
 
 
 class OutboundTunnel:
@@ -94,7 +83,6 @@ class OutboundTunnel:
     def __init__(
         self,
         workers: TunnelWorkers,
-        fallback: PlaintextFallback,
         refusals: RefusalLog,
         *,
         timing: Timing,
@@ -102,7 +90,6 @@ class OutboundTunnel:
     ) -> None:
         self._workers = workers
         self._relay = workers.relay
-        self._fallback = fallback
         self._refusals = refusals
         self._timing = timing
         self._unit_seconds = timing.unit_ms / 1000
@@ -147,17 +134,6 @@ class OutboundTunnel:
         for route in self._listeners:
             route.path.unlink(missing_ok=True)
 
-    def plaintext_pairs(self) -> list[Pair]:
-        """Return the open connections that have fallen back to plaintext."""
-        pairs = [route.plaintext_pair for route in self._listeners]
-        return [pair for pair in pairs if pair is not None and pair.is_open]
-
-    def retry_tls(self) -> None:
-        """Check in the background whether the peers reached in plaintext now accept TLS."""
-        for route in self._listeners:
-            if route.uses_plaintext:
-                self._workers.start(partial(self._upgrade, route))
-
     # ---- on handshake threads ----
 
     def _serve(self, route: TunnelRoute, local: socket.socket) -> None:
@@ -184,32 +160,16 @@ class OutboundTunnel:
         else:
             route.last_error, route.is_rejected, route.backoff_seconds = "", False, 0.0
             pair = Pair(self._relay, local, remote)
-            route.plaintext_pair = None if isinstance(remote, ssl.SSLSocket) else pair
             self._relay.call(lambda: pair.begin(already_read))
 
     def _dial(self, route: TunnelRoute, local: socket.socket) -> tuple[socket.socket, bytes]:
-        """Connect to the peer; return the connection and the bytes already read from it.
-
-        The connection uses TLS, unless the plaintext fallback is enabled and TLS is not possible.
-        """
+        """Connect to the peer; return the connection and the bytes already read from it."""
         remote = self._connect(route)
         with self._workers.closing_on_error(remote):
-            if self._fallback.is_enabled and greets_in_plaintext(remote):
-                return remote, b""
             greeting = local.recv(READ_BYTES)
             if not greeting:  # the peer would wait for it, and block all dials to its address
                 raise ConnectionAbortedError
-        try:
-            return self._start_tls(route, remote, greeting)
-        except RefusedError as error:
-            if not self._fallback.is_enabled:
-                raise
-            message = "TLS with a peer failed; falling back to plaintext"
-            self._refusals.note(message, str(error), route.address, route.port)
-        remote = self._connect(route)
-        with self._workers.closing_on_error(remote):
-            remote.sendall(greeting)
-        return remote, b""
+        return self._start_tls(route, remote, greeting)
 
     def _connect(self, route: TunnelRoute) -> socket.socket:
         remote = socket.socket(socket.AF_INET6 if ":" in route.address else socket.AF_INET)
@@ -244,17 +204,6 @@ class OutboundTunnel:
                 if not reply:
                     raise RefusedError(_CLOSED_BY_PEER)
             return tls, reply
-
-    def _upgrade(self, route: TunnelRoute) -> None:
-        """Close a plaintext connection if its peer now accepts TLS; ZeroMQ then reconnects."""
-        with suppress(OSError, RefusedError):
-            remote = self._connect(route)
-            with self._workers.closing_on_error(remote):
-                if greets_in_plaintext(remote):
-                    raise ConnectionAbortedError
-            self._start_tls(route, remote, _ZMTP_SIGNATURE)[0].close()
-            if route.plaintext_pair is not None:
-                self._relay.call(route.plaintext_pair.close)
 
 
 def _is_closed_by_other_side(connection: socket.socket) -> bool:

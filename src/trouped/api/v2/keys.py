@@ -32,10 +32,9 @@ from trouped.kv.v2.request import (
     encode_request,
     encode_result,
 )
-from trouped.kv.v2.rows import FIRST_INDEX, Reads
+from trouped.kv.v2.rows import Reads
 from trouped.kv.v2.text import brief_line, event_line
 from trouped.kv.v2.tree import why_missing
-from trouped.net.containment import guarded
 from trouped.net.http.messages import Request, Response
 from trouped.policy.egress import Outlet
 
@@ -55,16 +54,6 @@ to a gigabyte.
 """
 TIME_MAX: Final = (1 << 63) - 1
 """The last time that Go can represent, in the year 2262. A later expiry time means never."""
-V2_RELEASE: Final = 2
-"""The first `kv.version.RELEASE` whose members can apply v2 writes."""
-OLD_MEMBERS: Final = b"trouped: a member of an older release cannot apply this request"
-SILENT_MEMBERS: Final = b"trouped: a member has not started yet and may be too old for v2 writes"
-START_SECONDS: Final = 5.0
-"""How long a v2 write waits to learn whether all members of a new cluster can apply it.
-
-A member's trouped release is unknown until that member has first connected.
-"""
-POLL_SECONDS: Final = 0.05
 PREFETCH_MAX: Final = 200
 """The most v2 keys that are fetched in one database query for concurrent GET requests."""
 NO_USERS: Final = b"Insufficient credentials"
@@ -212,12 +201,7 @@ class KeysService:
         if value_bytes > VALUE_BYTES_MAX:
             raise V2Error(V2Code.RAFT_INTERNAL, REQUEST_TOO_LARGE.text.encode())
         pending = PendingRequest(request, self._failed, self._brief_done if brief else self._done)
-        if status.lowest_release > V2_RELEASE:
-            self._backend.propose(Op.V2, data, pending)
-        else:
-            self._propose_when_supported(
-                pending, lambda: self._backend.propose(Op.V2, data, pending)
-            )
+        self._backend.propose(Op.V2, data, pending)
 
     def _done(self, request: Request, result: bytes) -> None:
         """Send the response for a write that the state machine has applied."""
@@ -238,43 +222,6 @@ class KeysService:
         if code <= MADE:
             result = encode_result(index, brief_line(event_line(rest)), made=code == MADE)
         self._done(request, result)
-
-    def _propose_when_supported(self, pending: PendingRequest, propose: Callable[[], None]) -> None:
-        """Call `propose` once it is known that no member is too old to apply v2 writes.
-
-        The members of a newly bootstrapped cluster may still be starting, so wait for them for up
-        to START_SECONDS.
-        """
-        backend, begun = self._backend, env.monotonic()
-
-        def refuse(why: bytes) -> None:
-            pending.close()
-            self._refuse(pending.request, V2Error(V2Code.RAFT_INTERNAL, why))
-
-        def poll() -> None:
-            lowest = self._status.lowest_release  # the release plus one; 0 if unknown
-            if pending.closed:
-                return
-            if lowest > V2_RELEASE:
-                propose()
-            elif lowest:
-                refuse(OLD_MEMBERS)
-            else:
-                backend.read(pending, serve, serializable=True)
-
-        def serve(view: View, _: object) -> None:
-            # If the Raft log already has v2 writes, a member that has not been heard from must
-            # apply those anyway, so one more does no harm.
-            if view.release() >= V2_RELEASE or view.v2().index() > FIRST_INDEX:
-                backend.soon(guarded(pending, propose))
-            elif view.release():
-                refuse(OLD_MEMBERS)
-            elif env.monotonic() - begun < START_SECONDS:
-                backend.later(POLL_SECONDS, guarded(pending, poll))
-            else:
-                refuse(SILENT_MEMBERS)
-
-        poll()
 
     # --- reads ------------------------------------------------------------------------------------
 

@@ -42,12 +42,6 @@ from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 
 M = TypeVar("M", bound=Message)
-FIRST_RELEASE: Final = 1
-"""The value of `MemberStatus.lowest_release` while any member runs trouped's first release.
-
-That release does not support authentication. Changes to users and roles are therefore refused while
-such a member runs, even if the cluster earlier recorded that all members run a newer release.
-"""
 OLD_MEMBERS: Final = (
     "trouped: not all members are known to check permissions: "
     "upgrade them, and have them all running at the same time"
@@ -56,7 +50,7 @@ AGREEMENT_SECONDS: Final = 3.0
 """How long a change to users or roles waits in a new cluster before it is refused.
 
 The change may proceed only after the leader has recorded that every member runs a trouped release
-that supports authentication.
+that supports authentication. A member of 0.1 would go on serving its keys to anyone.
 """
 AGREEMENT_POLL_SECONDS: Final = 0.02
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
@@ -119,15 +113,13 @@ class AuthService:
         backend, deadline = self._backend, env.monotonic() + AGREEMENT_SECONDS
 
         def check() -> None:
-            # Read the status before the read view is opened.
-            has_old_member = backend.status().lowest_release == FIRST_RELEASE
-            backend.read(call, partial(serve, has_old_member), serializable=True)
+            backend.read(call, serve, serializable=True)
 
-        def serve(has_old_member: bool, view: View, call: Call) -> None:
+        def serve(view: View, call: Call) -> None:
             self._authenticator.check_root(call, view)
-            if view.release() and not has_old_member:
+            if view.release():
                 backend.soon(guarded(call, proceed))
-            elif has_old_member or env.monotonic() >= deadline:
+            elif env.monotonic() >= deadline:
                 call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
             else:
                 backend.later(AGREEMENT_POLL_SECONDS, guarded(call, check))

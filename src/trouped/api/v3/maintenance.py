@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from trouped.api.auth.admin_only import as_root
 from trouped.api.backend import Backend, View
 from trouped.api.v3.kv import parsed
@@ -33,16 +31,11 @@ from trouped.kv.errors import (
     NOT_LEADER,
     UNKNOWN_METHOD,
     WRONG_DOWNGRADE_VERSION_FORMAT,
-    Code,
     EtcdError,
 )
 from trouped.kv.version import VERSION, downgrade_target
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
-
-DOWNGRADE_RELEASE: Final = 2
-"""The first `kv.version.RELEASE` whose members can apply a downgrade request."""
-OLD_MEMBERS: Final = "trouped: a member of an older release cannot apply this request; upgrade it"
 
 
 def alarm_name(alarm: int) -> str:
@@ -147,7 +140,6 @@ class MaintenanceService:
             except ValueError:
                 call.fail(WRONG_DOWNGRADE_VERSION_FORMAT)
                 return
-        old_members = 0 < self._backend.status().lowest_release <= DOWNGRADE_RELEASE
 
         def serve(view: View, call: Call) -> None:
             self._backend.guard.check_root(call, view)
@@ -162,9 +154,6 @@ class MaintenanceService:
                 if in_progress:
                     raise EtcdError(DOWNGRADE_IN_PROCESS)
             if action == DowngradeRequest.ENABLE or (target is None and in_progress):
-                if old_members or view.release() < DOWNGRADE_RELEASE:
-                    call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
-                    return
                 wanted = f"{major}.{minor - 1}.0".encode() if target else b""
                 self._backend.soon(guarded(call, self._backend.propose, Op.DOWNGRADE, wanted, call))
                 return

@@ -155,7 +155,7 @@ def new_member(arguments: Arguments) -> tuple[NewCluster, Path, Path | None]:
 def record_peer_tls(founding: NewCluster, member: Path) -> None:
     """Record in the directory of a member that is being restored whether its peers use TLS."""
     if any(url.startswith("https:") for url in founding.members[founding.name]):
-        from trouped.actors.peering.plaintext_fallback import TLS_ONLY, mark
+        from trouped.actors.peering.markers import TLS_ONLY, mark
 
         mark(member, Path(TLS_ONLY.name))
 

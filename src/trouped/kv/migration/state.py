@@ -14,15 +14,13 @@ accepting writes at the same time, whatever crashes or is delayed:
    removal therefore cannot unfence the source for a later attempt.
 
 Copying can also *end*, in any phase, if the source's history is no longer the one that was
-copied. The owner records that as a `problem` that begins with ENDED, and no owner replaces it. It
-is not a phase, because members of release 0.3 must be able to apply every step.
+copied. The owner records that as a `problem` that begins with ENDED, and no owner replaces it.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 from enum import IntEnum
-from math import inf
 from typing import Any, Final, TypeAlias
 
 import msgpack
@@ -30,10 +28,6 @@ import msgpack
 from trouped.base.records import field_names, frozen
 from trouped.kv.auth.state import FRESH
 
-MIGRATION_RELEASE: Final = 3
-"""The first `kv.version.RELEASE` whose members can apply the steps."""
-NOTE_RELEASE: Final = 4
-"""The first release that stores an AuthNote. Older ones ignore it."""
 ENDED: Final = "following has ended for good: "
 """This and OVERTAKEN begin a stored `problem` that other members recognise. Never change them."""
 OVERTAKEN: Final = "the source has compacted revisions that this copy needs: "
@@ -178,15 +172,6 @@ class MigrationState:
     def is_loading(self) -> bool:
         """Whether the cluster is a copy that lacks part of the source's snapshot, or its users."""
         return self.phase == Phase.COPYING
-
-    @property
-    def older_releases_from(self) -> float:
-        """The index that a member older than MIGRATION_RELEASE must have applied to take part.
-
-        Such a member crashes on a step. Given a snapshot instead, it would ignore the phase, and
-        apply writes that the other members refuse.
-        """
-        return inf if self.is_copy else self.final_index
 
 
 NO_MIGRATION: Final = MigrationState(phase=0)

@@ -9,7 +9,6 @@ from typing import Final
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.units import counted, seconds
-from trouped.transport.peers.debug_relay import OLDER_RELEASE
 
 EXPIRY_SECONDS: Final = 30 * 86400
 EXPIRY_SHARE: Final = 0.3
@@ -66,7 +65,7 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     releases = {
         member.name: member.figures.get("version", "0.2 or older")
         for member in cluster.members
-        if member.problem in ("", OLDER_RELEASE)
+        if not member.problem
     }
     if len(set(releases.values())) > 1:
         odd, text = _disagreement(releases)

@@ -15,7 +15,6 @@ from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.member_view import RUN_DIRECTORY_LOST
 from trouped.observe.units import seconds
 from trouped.transport.local.exit_notice import FILE_SIZE_LIMIT
-from trouped.transport.peers.debug_relay import OLDER_RELEASE
 from trouped.transport.peers.history import OUTAGES_SECONDS, RESTARTS_SECONDS
 from trouped.transport.peers.link_failure import Failure
 
@@ -29,6 +28,7 @@ RECOVERED_SECONDS: Final = 30.0
 """A crash loop is over once the member has run for this long."""
 FLAPPING_OUTAGES: Final = 2
 _REMEDIES: Final[dict[str, str]] = {
+    Failure.RELEASE: "Follow docs/operate/upgrade.md#older-releases for {peer}.",
     Failure.DNS: "Correct the DNS record, or the resolver on {dialler}'s host.",
     Failure.TLS: "Give each a --peer-cert-file that names its host, from a CA in the other's "
     "--peer-trusted-ca-file. Overwritten files need no restart.",
@@ -68,8 +68,7 @@ def link_error(one: Member, other: Member) -> tuple[str, str]:
     for failure, remedy in _REMEDIES.items():
         for dialler, peer in ((other, one), (one, other)):
             link = dialler.links.get(peer.id)
-            # Release 0.4 does not classify its errors.
-            if link and link.get("error") and failure == (link.get("failure") or Failure.OTHER):
+            if link and link.get("error") and failure == link.get("failure"):
                 advice = remedy.format(dialler=dialler.name, peer=peer.name, id=peer.id)
                 return f" ({dialler.name}: {link['error']})", advice
     return "", f"Check that {one.name} runs, and read its log and {other.name}'s."
@@ -112,13 +111,12 @@ def _failure(member: Member, observers: list[Member]) -> Finding | None:
 def _missing(cluster: Cluster, member: Member, observers: list[Member]) -> Iterator[Finding]:
     name = member.name
     if cluster.is_alive(member) or not observers:
-        if member.problem != OLDER_RELEASE:  # configuration.py reports that
-            effect = f"{name}'s condition is unknown"
-            cause = f"{name} has sent no figures: {member.problem}"
-            remedy = f"Run `troupectl doctor` with {name}'s endpoint."
-            yield Finding(
-                Kind.FIGURES_MISSING, Severity.INFO, name, member.problem, effect, cause, remedy
-            )
+        effect = f"{name}'s condition is unknown"
+        cause = f"{name} has sent no figures: {member.problem}"
+        remedy = f"Run `troupectl doctor` with {name}'s endpoint."
+        yield Finding(
+            Kind.FIGURES_MISSING, Severity.INFO, name, member.problem, effect, cause, remedy
+        )
         return
     error, remedy = link_error(member, observers[0])
     kind, cause = Kind.MEMBER_UNREACHABLE, _silence(member, observers) + error

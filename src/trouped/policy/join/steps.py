@@ -2,8 +2,7 @@
 
 Rules:
 
-1. Only a leader that runs with --manage-members acts for a joiner, and only if every other member
-   runs a release that can report to the joiner.
+1. Only a leader that runs with --manage-members acts for a joiner.
 2. With authentication on, the joiner must have passed peer mTLS or presented a CURVE key, because a
    member can read and change all data.
 3. A quorum of the present voters, not counting the predecessor, must have been responding for an
@@ -12,7 +11,7 @@ Rules:
    joiner has another address, because the predecessor may then merely be restarting.
 5. One joiner is served at a time, until it has been promoted.
 6. A joiner's consent counts only if it names this cluster, which the joiner has then recognised as
-   its own. Joiners of release 0.3 check nothing, and are served only while a member runs 0.3.
+   its own.
 """
 
 from __future__ import annotations
@@ -23,12 +22,11 @@ from typing import Final
 
 from trouped.base.records import frozen
 from trouped.kv.cluster import Member, MemberChange, Past, voters
+from trouped.kv.version import TOO_OLD
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
 from trouped.policy.origin.identity import Origin
 from trouped.policy.reconfiguration import quorum
 
-JOIN_RELEASE: Final = 3
-"""The first `kv.version.RELEASE` whose members answer a JoinRequest."""
 SILENT_ELECTIONS: Final = 2
 """The election timeouts for which a predecessor at the joiner's own address must be silent."""
 SILENT_ELSEWHERE_ELECTIONS: Final = 10
@@ -42,7 +40,6 @@ class Peer:
 
     responding_seconds: float | None
     silent_seconds: float
-    release: int
     applied_index: int
 
 
@@ -59,21 +56,10 @@ class LocalState:
     peers: Mapping[int, Peer]
     is_pristine: bool
     """Whether the member holds only the initial configuration, and has seen no election."""
-    release: int
-    """The lowest release of any member, as last recorded in the database."""
     auth_enabled: bool
     authenticates_peers: bool
     token_digest: str
     origin: Origin
-
-
-def older_release(name: str) -> Obstacle:
-    """Return the refusal that is due because the member `name` runs an older release."""
-    return Obstacle(
-        f"member {name} runs a trouped release without --manage-members: upgrade all members, or "
-        "use etcdctl member add and start this member without the flag",
-        is_final=True,
-    )
 
 
 def predecessor_of(members: Mapping[int, Member], request: JoinRequest) -> Member | None:
@@ -117,7 +103,6 @@ class JoinSteps:
         self._election_seconds = election_seconds
         self._learners_max = learners_max
         self._turn = ("", 0.0)  # the name of the joiner that is being served, and until when
-        self._served_id = 0  # the ID that this joiner wants to have
         self._proposed: tuple[Step, MemberChange] | None = None
 
     def answer(
@@ -161,9 +146,8 @@ class JoinSteps:
             return replace(report, obstacle=obstacle), None
         member = old or Member(request.member_id, request.name, request.peer_urls, is_learner=True)
         step = Step("remove" if old else "add", member.id, state.past.newest)
-        if request.consent != step or request.cluster_id not in (state.cluster_id, None):
+        if request.consent != step or request.cluster_id != state.cluster_id:
             return replace(report, step=step), None
-        self._served_id = request.member_id
         self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
         return replace(report, step=step), self._change(step, member)
 
@@ -202,18 +186,11 @@ class JoinSteps:
     ) -> Obstacle | None:
         """Return the obstacle that only an operator can remove, if there is one."""
         others = [member for member in state.members.values() if member is not old]
-        for member in others:
-            peer = state.peers.get(member.id)
-            if peer and peer.responding_seconds is not None and peer.release < JOIN_RELEASE:
-                return older_release(_label(member))
         reason = ""
         if not self._is_enabled:
             reason = f"the leader, {self._name}, runs without --manage-members: set it everywhere"
-        elif request.cluster_id is None and not self._serves_unchecked(request, state):
-            reason = (
-                "this member runs trouped 0.3, which does not check the cluster token, and the "
-                "cluster has been upgraded: upgrade this member too"
-            )
+        elif request.cluster_id is None:
+            reason = f"this member {TOO_OLD}"
         elif state.auth_enabled and not state.authenticates_peers:
             reason = (
                 "authentication is enabled, but the cluster does not authenticate its peers: use "
@@ -228,14 +205,6 @@ class JoinSteps:
             reason = f"several members are named {old.name}: give each member its own --name"
         return Obstacle(reason, is_final=True) if reason else None
 
-    def _serves_unchecked(self, request: JoinRequest, state: LocalState) -> bool:
-        """Return whether a joiner of release 0.3 is served (rule 6).
-
-        A replacement that has begun may finish, although it has removed the last member of 0.3.
-        """
-        releases = {state.release, *(peer.release for peer in state.peers.values())}
-        return JOIN_RELEASE in releases or request.member_id == self._served_id
-
     def _delay(
         self, request: JoinRequest, old: Member | None, state: LocalState, now: float
     ) -> Obstacle | None:
@@ -245,10 +214,6 @@ class JoinSteps:
         if missing := self._missing_quorum(old, state):
             return Obstacle(missing)
         others = [member for member in state.members.values() if member is not old]
-        for member in others:
-            is_unchecked = state.release < JOIN_RELEASE and not self._is_healthy(member, state)
-            if is_unchecked and member.client_urls:
-                return Obstacle(f"member {_label(member)} is down and may run an older release")
         name, until = self._turn
         if name != request.name and now < until:
             return Obstacle(f"member {name} is joining, and members join one at a time")

@@ -89,9 +89,7 @@ class Copy:
         replica = self._new_replica()
         source = Source(client_of(self.addresses), replica)
         users = SourceUsers(source, replica, lambda step: self._propose(encode_step(step)))
-        self.relay = Relay(
-            CONFIG, source, users, replica, lowest_release=lambda: 0, subscribe=lambda: None
-        )
+        self.relay = Relay(CONFIG, source, users, replica, subscribe=lambda: None)
 
     def kill_mirror(self):
         if self.mirror is not None and self.mirror.done() and not self.mirror.cancelled():

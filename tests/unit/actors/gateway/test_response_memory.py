@@ -25,7 +25,7 @@ from trouped.api.json.codec import to_json
 from trouped.api.json.large_responses import response_texts
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from trouped.kv.errors import Code, EtcdError, Status
-from trouped.kv.write_reads import loaded_ranges
+from trouped.kv.write_reads import returned_ranges
 from trouped.policy.memory import GATEWAY_BYTES, response_capacity
 from trouped.storage.db.database import READER_CACHE_KIB
 from trouped.storage.read import events, range_pieces, reader, scan, windows
@@ -288,16 +288,16 @@ def test_a_cancelled_list_gives_up_its_turn_and_its_memory(member: Member) -> No
         ({"request_range": ALL | {"revision": 10**6}}, True),
         ({"request_delete_range": ALL}, True),
         ({"request_range": ALL}, False),
-        ({"request_range": ALL | BY_MOD | {"limit": 5}}, False),
+        ({"request_range": ALL | BY_MOD | {"limit": 5}}, True),
         ({"request_delete_range": ALL | {"prev_kv": True}}, False),
-        ({"request_txn": {"compare": [ALL | {"target": "VALUE"}]}}, False),
+        ({"request_txn": {"compare": [ALL | {"target": "VALUE"}]}}, True),
         ({"request_txn": {"success": [{"request_range": ALL}], "failure": [FUTURE]}}, False),
     ],
 )
 def test_a_write_proceeds_only_if_what_it_reads_fits(
     member: Member, operation: dict[str, Any], fits: bool
 ) -> None:
-    ranges = loaded_ranges(TxnRequest(failure=[operation]))
+    ranges = returned_ranges(TxnRequest(failure=[operation]))
     reads = TxnRequest(success=[{"request_range": each} for each in ranges])
     caller: Any = Caller(member.memories[0])
     written: list[bool] = []
@@ -309,13 +309,6 @@ def test_a_write_proceeds_only_if_what_it_reads_fits(
     member.run()
 
     assert (bool(written), caller.status is None) == (fits, fits)
-
-
-def test_only_returned_pairs_are_measured_once_all_members_read_in_pages() -> None:
-    newest = {"request_range": ALL | BY_MOD | {"limit": 5}}
-    txn = TxnRequest(compare=[ALL | {"target": "VALUE"}], success=[newest])
-
-    assert list(loaded_ranges(txn, is_paged=True)) == [RangeRequest(**ALL, limit=5)]
 
 
 def test_a_write_that_reads_little_does_not_queue_behind_lists(

@@ -6,7 +6,6 @@ import time
 
 from tests.support.actors.lessor_actor import Bench, bench
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op
 from trouped.kv.v2.request import Verb, decode_request
 
@@ -41,14 +40,3 @@ def test_a_due_key_triggers_a_sync(bench: Bench) -> None:
     bench.set_slot("applier", ApplierState.v2_expiry, time.time_ns() + 3600 * 10**9)
     bench.flush(at=2)
     assert synced(bench) == []
-
-
-def test_nothing_expires_while_a_member_is_too_old_for_v2(bench: Bench) -> None:
-    bench.set_slot("applier", ApplierState.v2_expiry, 1)
-    bench.set_slot("transport", TransportState.lowest_release, 2)
-    bench.lead()
-    assert synced(bench) == []
-
-    bench.set_slot("transport", TransportState.lowest_release, 3)
-    bench.flush()
-    assert len(synced(bench)) == 1

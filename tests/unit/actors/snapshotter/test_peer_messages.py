@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from zlib import crc32
 
-import msgpack
 import pytest
 
 from tests.support.actors.snapshotter_pair import (
@@ -215,22 +213,6 @@ def test_a_transfer_gives_way_before_the_wal_fills_the_volume(start_link: Start)
     assert "no space" in link.leader.ended[0][3]
     assert link.database.store.restart_wal()
     check_resumes(link)
-
-
-def test_a_transfer_resumes_with_the_messages_of_older_releases(start_link: Start) -> None:
-    def without_new_fields(_: int, payload: bytes) -> list[bytes]:
-        tag, *fields = msgpack.unpackb(payload)
-        return [msgpack.packb([tag, *fields[: {1: 4, 2: 2, 3: 4, 4: 2, 5: 3}[tag]]])]
-
-    link = start_link(spoil=without_new_fields)
-    begin(link)
-
-    link.follower.restart()
-    link.run(lambda: arrived(link))
-
-    assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
-    assert [chunk.offset for chunk in chunks(link)].count(0) == 1
-    assert all(chunk.crc == crc32(chunk.data) for chunk in chunks(link))
 
 
 def test_a_new_file_is_made_when_the_old_one_is_too_old(start_link: Start) -> None:

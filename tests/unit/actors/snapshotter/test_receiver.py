@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from zlib import crc32
 
 import pytest
+from google_crc32c import value as crc32c
 
 from tests.support.actors.snapshotter_pair import (
     FOLLOWER,
@@ -115,17 +115,17 @@ def test_an_offer_of_anything_but_a_snapshot_is_refused(start_link: Start) -> No
 
 
 def chunk(offset: int, data: bytes, number: int = 7) -> Chunk:
-    return Chunk(number, offset, crc32(data), data)
+    return Chunk(number, offset, crc32c(data), data)
 
 
 @pytest.mark.parametrize(
     ("body", "answer"),
     [
         (chunk(0, b"aaaa"), Ack(7, 4)),  # replayed
-        (chunk(6, b"aaaa"), Accept(7, 4, knows_crc32c=True)),  # after a gap
-        (Chunk(7, 4, 1, b"aaaa"), Accept(7, 4, knows_crc32c=True)),  # damaged
-        (chunk(4, b"a" * 97), Accept(7, 4, knows_crc32c=True)),  # longer than the file
-        (chunk(4, b""), Accept(7, 4, knows_crc32c=True)),
+        (chunk(6, b"aaaa"), Accept(7, 4)),  # after a gap
+        (Chunk(7, 4, 1, b"aaaa"), Accept(7, 4)),  # damaged
+        (chunk(4, b"a" * 97), Accept(7, 4)),  # longer than the file
+        (chunk(4, b""), Accept(7, 4)),
         (chunk(-1, b"aaaa"), Ack(7, 4)),
         (chunk(4, b"aaaa", number=8), None),
     ],
@@ -337,7 +337,7 @@ def test_the_leader_of_a_newer_term_replaces_an_older_one(start_link: Start) -> 
     receiver.received(LEADER, older, link.now)
 
     first, replaced, second, refused = answers(link)
-    assert (first, second) == (Accept(1, 0, knows_crc32c=True), Accept(2, 0, knows_crc32c=True))
+    assert (first, second) == (Accept(1, 0), Accept(2, 0))
     assert isinstance(replaced, Done)
     assert (replaced.id, replaced.ok) == (1, False)
     assert isinstance(refused, Done)

@@ -14,10 +14,9 @@ from trouped.api.v2 import keys
 from trouped.api.v2.keys import KeysService
 from trouped.kv.batch import Op
 from trouped.kv.v2.node import Node
-from trouped.kv.v2.rows import FIRST_INDEX
 from trouped.storage.db.v2_tree import LOOK_UP_BYTES
 
-READY = {"auth_enabled": False, "no_space": False, "lowest_release": 3}
+READY = {"auth_enabled": False, "no_space": False}
 
 
 class Post:
@@ -33,13 +32,9 @@ class Post:
         self.reply = self.answers.append
 
 
-def posted(
-    release: int = 0, *, index: int = FIRST_INDEX, unguarded: bool = False, **status: Any
-) -> tuple[Backend, Post]:
-    """Send a POST to a cluster that has recorded `release`; return the backend and request."""
-    tree = SimpleNamespace(index=lambda: index)
-    view = SimpleNamespace(release=lambda: release, v2=lambda: tree)
-    backend, post = Backend(view, SimpleNamespace(**READY | status)), Post()
+def posted(*, unguarded: bool = False, **status: Any) -> tuple[Backend, Post]:
+    """Send a POST; return the backend and the request."""
+    backend, post = Backend(status=SimpleNamespace(**READY | status)), Post()
     unused: Any = None
     service = KeysService(backend, unused, unused, 1, unused, unguarded=unguarded)  # type: ignore[arg-type]
     service.handle(post, b"/a")  # type: ignore[arg-type]
@@ -56,7 +51,6 @@ def test_a_write_is_proposed() -> None:
 @pytest.mark.parametrize(
     ("status", "code", "text"),
     [
-        ({"lowest_release": 2}, 500, b"a member of an older release cannot apply this request"),
         ({"no_space": True}, 500, b"mvcc: database space exceeded"),
         ({"auth_enabled": True}, 401, b"Insufficient credentials"),
     ],
@@ -86,43 +80,6 @@ def test_a_value_too_large_for_an_event_is_refused(monkeypatch: pytest.MonkeyPat
 
     assert backend.proposed == []
     assert b'"cause":"etcdserver: request is too large"' in post.answers[0].body
-
-
-@pytest.mark.parametrize(("release", "proposed"), [(1, 0), (2, 1)])
-def test_the_recorded_release_decides_while_a_member_is_silent(release: int, proposed: int) -> None:
-    backend, post = posted(release, lowest_release=0)
-    backend.serve()
-
-    assert (len(backend.proposed), len(post.answers)) == (proposed, 1 - proposed)
-
-
-def test_a_silent_member_delays_nothing_after_the_first_v2_write() -> None:
-    backend, _ = posted(index=FIRST_INDEX + 1, lowest_release=0)
-    backend.serve()
-
-    assert len(backend.proposed) == 1
-
-
-def test_a_write_waits_for_members_that_have_not_started_yet() -> None:
-    backend, post = posted(lowest_release=0)
-    backend.serve()
-    assert (backend.proposed, post.answers) == ([], [])
-
-    backend.member_status.lowest_release = 3
-    backend.later_calls.pop()()
-
-    assert [op for op, *_ in backend.proposed] == [Op.V2]
-
-
-def test_a_waiting_write_is_rejected_once_an_older_member_appears() -> None:
-    backend, post = posted(lowest_release=0)
-    backend.serve()
-
-    backend.member_status.lowest_release = 2
-    backend.later_calls.pop()()
-
-    assert backend.proposed == []
-    assert b"older release" in post.answers[0].body
 
 
 class LargeFiles:

@@ -11,7 +11,7 @@ import pytest
 from tests.support.api.backend import Backend, Caller
 from trouped.api.auth.authenticator import Identity
 from trouped.api.auth.tokens import KEEP_ALL, digest
-from trouped.api.v3.auth import FIRST_RELEASE, OLD_MEMBERS, AuthService
+from trouped.api.v3.auth import OLD_MEMBERS, AuthService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import User, UserAddOptions
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -104,15 +104,6 @@ def test_a_change_is_refused_if_a_member_stays_unknown(monkeypatch: pytest.Monke
     monkeypatch.setattr("trouped.api.v3.auth.AGREEMENT_SECONDS", 0.0)
 
     answer = Harness(supported=False).ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
-
-    assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
-
-
-def test_a_change_is_refused_at_once_if_a_member_runs_the_first_release() -> None:
-    harness = Harness()
-    harness.backend.member_status.lowest_release = FIRST_RELEASE
-
-    answer = harness.ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
 
     assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
 

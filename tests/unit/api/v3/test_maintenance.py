@@ -11,7 +11,7 @@ from tests.support.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend, Call
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.cluster import ClusterService
 from trouped.api.v3.health import HealthService
-from trouped.api.v3.maintenance import OLD_MEMBERS, MaintenanceService
+from trouped.api.v3.maintenance import MaintenanceService
 from trouped.base.varint import varint
 from trouped.etcdpb.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 from trouped.etcdpb.rpc_pb2 import (
@@ -62,7 +62,6 @@ class Status:
     quota_bytes: int = 1 << 31
     is_learner: bool = False
     is_leader: bool = True
-    lowest_release: int = 0
 
 
 class View:
@@ -72,7 +71,7 @@ class View:
     applied_index = 19
 
     def __init__(self) -> None:
-        self.target, self.common_release = "", 2
+        self.target = ""
         self.raised = [(1, int(AlarmType.NOSPACE)), (2, int(AlarmType.CORRUPT))]
 
     def alarms(self) -> list[tuple[int, int]]:
@@ -83,9 +82,6 @@ class View:
 
     def downgrade(self) -> str:
         return self.target
-
-    def release(self) -> int:
-        return self.common_release
 
     def members(self) -> list[Member]:
         return [
@@ -301,15 +297,6 @@ def test_there_is_one_downgrade_at_a_time(harness: Harness) -> None:
     for action in (DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE):
         expected = [(DOWNGRADE_IN_PROCESS.code, DOWNGRADE_IN_PROCESS.text)]
         assert ask_downgrade(harness, action) == expected
-
-
-def test_a_downgrade_is_refused_while_a_member_is_too_old(harness: Harness) -> None:
-    harness.backend.view.common_release = 1
-
-    outcomes = ask_downgrade(harness, DowngradeRequest.ENABLE)
-
-    assert outcomes == [(Code.FAILED_PRECONDITION, OLD_MEMBERS)]
-    assert harness.backend.proposed == []
 
 
 @pytest.mark.parametrize("linearizable", [False, True])

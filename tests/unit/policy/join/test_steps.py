@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.policy.joining import CLUSTER_ID, DEAD, HEALTHY, member, state, steps
 from trouped.kv.cluster import Member, MemberChange, Past
+from trouped.kv.version import TOO_OLD
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.policy.join.steps import JoinSteps, LocalState, Peer, predecessor_of
 from trouped.policy.origin.identity import Origin
@@ -43,21 +44,6 @@ def test_consent_counts_only_from_a_joiner_that_names_this_cluster(change: dict[
     assert steps().answer(replace(REMOVAL, **change), state(), 0.0)[1] is None
 
 
-def test_a_joiner_of_release_0_3_is_served_only_until_the_cluster_is_upgraded() -> None:
-    unchecked, leader = replace(REMOVAL, cluster_id=None), steps()
-    upgraded = state(release=4, peers={2: replace(HEALTHY, release=4)})
-
-    report, change = leader.answer(unchecked, upgraded, 0.0)
-    assert report.obstacle is not None
-    assert (report.obstacle.is_final, change) == (True, None)
-    assert report.obstacle.reason == (
-        "this member runs trouped 0.3, which does not check the cluster token, and the cluster has "
-        "been upgraded: upgrade this member too"
-    )
-    assert leader.answer(unchecked, state(), 0.0)[1] is not None
-    assert leader.answer(unchecked, upgraded, 0.0)[1] is not None, "what has begun may finish"
-
-
 def test_a_repeated_request_repeats_the_same_change() -> None:
     leader = steps()
 
@@ -81,8 +67,8 @@ def test_a_follower_reports_but_proposes_nothing() -> None:
     ("seen", "reason"),
     [
         (state(peers={3: HEALTHY}), HEARD),
-        (state(peers={3: Peer(None, 1.9, release=0, applied_index=0)}), HEARD),
-        (state(peers={3: Peer(0.0, 60.0, release=0, applied_index=0)}), HEARD),
+        (state(peers={3: Peer(None, 1.9, applied_index=0)}), HEARD),
+        (state(peers={3: Peer(0.0, 60.0, applied_index=0)}), HEARD),
         (state(3, leader=3), HEARD),
         (state(peers={2: DEAD}), FEW.format(3)),
         (state(peers={2: replace(HEALTHY, responding_seconds=0.5)}), FEW.format(3)),
@@ -91,10 +77,6 @@ def test_a_follower_reports_but_proposes_nothing() -> None:
         (
             state(1, *THREE, Member(0xAB, is_learner=True), Member(5, is_learner=True)),
             LEARNER.format("ab"),
-        ),
-        (
-            state(1, *THREE, member(4), member(5), peers={5: DEAD}, release=2),
-            "member m5 is down and may run an older release",
         ),
     ],
 )
@@ -109,12 +91,6 @@ def test_the_leader_waits(seen: LocalState, reason: str) -> None:
 @pytest.mark.parametrize(
     ("seen", "options", "reason"),
     [
-        (
-            state(peers={2: replace(HEALTHY, release=2)}),
-            {},
-            "member m2 runs a trouped release without --manage-members: upgrade all members, or "
-            "use etcdctl member add and start this member without the flag",
-        ),
         (
             state(auth_enabled=True),
             {},
@@ -146,14 +122,9 @@ def test_the_leader_refuses(seen: LocalState, options: dict[str, Any], reason: s
 def test_a_predecessor_at_another_address_must_be_silent_for_longer() -> None:
     moved = replace(REMOVAL, peer_urls=("elsewhere",))
 
+    assert steps().answer(moved, state(peers={3: Peer(None, 9.0, applied_index=0)}), 0.0)[1] is None
     assert (
-        steps().answer(moved, state(peers={3: Peer(None, 9.0, release=0, applied_index=0)}), 0.0)[1]
-        is None
-    )
-    assert (
-        steps().answer(moved, state(peers={3: Peer(None, 10.0, release=0, applied_index=0)}), 0.0)[
-            1
-        ]
+        steps().answer(moved, state(peers={3: Peer(None, 10.0, applied_index=0)}), 0.0)[1]
         is not None
     )
 
@@ -243,14 +214,12 @@ def test_the_predecessor_has_the_joiners_name_or_its_address_and_no_name() -> No
         state(auth_enabled=True, authenticates_peers=True),
         state(
             peers={
-                2: Peer(1.0, 0.0, 4, applied_index=0),
-                3: Peer(None, 2.0, release=0, applied_index=0),
+                2: Peer(1.0, 0.0, applied_index=0),
+                3: Peer(None, 2.0, applied_index=0),
             }
         ),
         state(1, *THREE, member(4, name="m3")),
         state(1, *THREE, member(4), member(5), peers={5: DEAD}),
-        state(1, *THREE, member(4), member(5), peers={5: DEAD}, release=4),
-        state(1, *THREE, member(4), Member(5), peers={5: DEAD}, release=2),
         state(1, *THREE[:2], member(3, is_learner=True)),
     ],
 )
@@ -276,24 +245,14 @@ def test_silence_and_turns_are_measured_in_election_timeouts() -> None:
     )
 
     assert (
-        leader.answer(
-            REMOVAL, state(peers={3: Peer(None, 9.9, release=0, applied_index=0)}), 100.0
-        )[1]
-        is None
+        leader.answer(REMOVAL, state(peers={3: Peer(None, 9.9, applied_index=0)}), 100.0)[1] is None
     )
     assert (
-        leader.answer(
-            REMOVAL, state(peers={3: Peer(None, 10.0, release=0, applied_index=0)}), 100.0
-        )[1]
+        leader.answer(REMOVAL, state(peers={3: Peer(None, 10.0, applied_index=0)}), 100.0)[1]
         is not None
     )
     obstacles = [leader.answer(second, state(), now)[0].obstacle for now in (114.9, 115, 116)]
     assert obstacles == [Obstacle(busy), None, None]
-
-
-def test_the_database_or_a_peer_may_show_that_release_0_3_still_runs() -> None:
-    for seen in (state(release=4), state(peers={2: replace(HEALTHY, release=4)})):
-        assert steps().answer(replace(REMOVAL, cluster_id=None), seen, 0.0)[1] is not None
 
 
 def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
@@ -303,15 +262,7 @@ def test_only_a_learner_whose_leader_responds_promotes_itself() -> None:
         assert steps().promotion(seen) is None
 
 
-def test_a_joiner_that_names_the_cluster_is_served_after_the_upgrade() -> None:
-    upgraded = state(release=5, peers={2: replace(HEALTHY, release=5)})
+def test_a_joiner_of_release_0_3_is_refused_with_the_steps_of_an_upgrade() -> None:
+    report, change = steps().answer(replace(REMOVAL, cluster_id=None), state(), 0.0)
 
-    assert steps().answer(REMOVAL, upgraded, 0.0)[1] is not None
-
-
-def test_no_id_counts_as_being_served_at_first() -> None:
-    upgraded = state(2, member(2), leader=2, release=4, peers={})
-
-    report, _ = steps().answer(replace(REMOVAL, cluster_id=None, member_id=1), upgraded, 0.0)
-
-    assert report.obstacle.reason.startswith("this member runs trouped 0.3")
+    assert (report.obstacle, change) == (Obstacle(f"this member {TOO_OLD}", is_final=True), None)

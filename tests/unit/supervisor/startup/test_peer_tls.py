@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.supervisor.client_tls import Sink
-from trouped.actors.peering.plaintext_fallback import is_marked
+from trouped.actors.peering.markers import is_marked
 from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
@@ -83,19 +83,13 @@ def test_auto_tls_certificate_is_reused_and_given_files_override_it(
 
 
 @pytest.mark.thorough
-def test_new_tls_member_stays_tls_only_until_unsafe_peer_plaintext(
-    given: list[str], tmp_path: Path
-) -> None:
-    prepared(tmp_path, *given, initialized=True)  # possibly created by release 0.1
+def test_new_tls_member_stays_tls_only(given: list[str], tmp_path: Path) -> None:
+    prepared(tmp_path, *given, initialized=True)  # its peers may have http:// URLs
     assert not is_marked(tmp_path / "d")
     prepared(tmp_path, *given, scheme="http")
     assert not is_marked(tmp_path / "d")
 
     prepared(tmp_path, *given)
     assert is_marked(tmp_path / "d")
-    prepared(tmp_path, *given, initialized=True)
+    prepared(tmp_path, *given, "--unsafe-peer-plaintext", initialized=True)
     assert is_marked(tmp_path / "d")
-
-    _, sink = prepared(tmp_path, *given, "--unsafe-peer-plaintext", initialized=True)
-    assert not is_marked(tmp_path / "d")
-    assert any("any host" in msg for msg in sink.messages)

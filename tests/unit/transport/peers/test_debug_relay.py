@@ -14,7 +14,6 @@ from tests.support.transport.peers_world import TIMEOUT_SECONDS, World
 from trouped.transport.local.exit_notice import read_notice, write_notice
 from trouped.transport.peers.debug_relay import (
     NOT_CONNECTED,
-    OLDER_RELEASE,
     QUERY_BYTES_MAX,
     Answer,
     DebugClient,
@@ -103,7 +102,7 @@ def test_peer_that_has_not_announced_the_lane_gets_no_query(
         type(link), "takes_debug", property(lambda _: False, lambda *_: None), False
     )
 
-    assert world.ask(2) == Answer(problem=OLDER_RELEASE)
+    assert world.ask(2) == Answer(problem=NOT_CONNECTED)
     assert world.served == []
 
 

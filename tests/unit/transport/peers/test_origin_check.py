@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.transport.peers_world import World
+from trouped.kv.version import OLDEST_PEER_RELEASE, TOO_OLD
 from trouped.policy.origin.identity import OTHER_NONCE, Origin, Stage
+from trouped.transport.peers import manager
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.lanes import Lane
 
@@ -29,3 +31,17 @@ def test_payloads_before_the_first_ping_arrive_only_from_the_same_origin(tmp_pat
         assert not world[1].links[3].release
         assert OTHER_NONCE in world[1].links[3].last_error
         assert not world[3].active()
+
+
+def test_an_older_release_gets_and_delivers_nothing_until_it_is_upgraded(tmp_path, monkeypatch):
+    with World(tmp_path, 2, election_seconds=30.0) as world:
+        world[1].origins.has_run = True
+        with monkeypatch.context() as patch:
+            patch.setattr(manager, "RELEASE", OLDEST_PEER_RELEASE - 1)  # what both ends report
+            world[2].send([1], [Lane.APPEND], [b"old"])
+            world.run(lambda: world[1].rejected[Reason.VERSION] > 2)
+            world[1].send([2], [Lane.APPEND], [b"new"])
+
+            assert (world[1].take().payloads, world[1].dropped, world[1].active()) == ([], 1, [])
+            assert TOO_OLD in world[1].links[2].last_error
+        world.connect()

@@ -1,4 +1,4 @@
-"""Peer links through the TLS tunnel: certificate checks, logging and the plaintext fallback."""
+"""Peer links through the TLS tunnel: certificate checks, logging and the move from plaintext."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import zmq
 
 from tests.support.certificates import Authority
 from tests.support.descriptors import few_descriptors
@@ -20,6 +19,7 @@ from tests.support.figures import Figure
 from tests.support.transport.peers_tls import flags_of
 from tests.support.transport.peers_world import TIMEOUT_SECONDS, Proxy, World
 from trouped.actors.peering.tls import PeerTls
+from trouped.kv.version import TOO_OLD
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
@@ -50,7 +50,6 @@ class SecureWorld(World):
             socket_dir=location,
             security=PeerTls(config, Logger(self._log_fd, "transport")),
             descriptors=(self.listeners[number].fileno(),),
-            plaintext=changes.pop("plaintext", False),
             accepts_http_peers=changes.pop("accepts_http_peers", False),
         )
         return super().start(number, tls=tls, **changes)
@@ -262,7 +261,7 @@ def test_the_last_descriptors_are_not_used_for_zeromq(
     tmp_path: Path, good: list[str], left: int
 ) -> None:
     with SecureWorld(tmp_path, {1: good}, start=[]) as world, socket.socket() as client:
-        world.start(1, plaintext=True)
+        world.start(1)._tunnel.inbound.accepts_plaintext = True
         client.settimeout(TIMEOUT_SECONDS)
         with few_descriptors(left), suppress(ConnectionResetError):
             client.connect(world.listeners[1].getsockname())
@@ -314,10 +313,10 @@ def test_a_connection_closed_before_its_greeting_does_not_block_the_next(
         assert remote.recv(1) == b"\x16"  # a TLS handshake
 
 
-def test_plaintext_is_rejected_without_the_fallback(good: list[str], tmp_path: Path) -> None:
+def test_a_plaintext_peer_is_rejected(good: list[str], tmp_path: Path) -> None:
     with SecureWorld(tmp_path, {1: good, 2: good}, start=(1,)) as world:
         old = World.start(world, 2)
-        world.wait_for_line("rejected connection on peer endpoint", "does not look like a TLS")
+        world.wait_for_line("rejected connection on peer", "does not look like a TLS", TOO_OLD)
         assert old.links[1].active_since is None
         world.stop(2)
 
@@ -327,41 +326,6 @@ def have_run(world: World, *, at_http: Sequence[int] = ()) -> None:
     for index, member in enumerate(world.members):
         urls = (member.urls[0].replace("https", "http"),) if member.id in at_http else member.urls
         world.members[index] = replace(member, bootstrapped=True, urls=urls)
-
-
-def test_the_fallback_ends_when_the_last_member_of_the_first_release_is_upgraded(
-    good: list[str], tmp_path: Path
-) -> None:
-    with SecureWorld(tmp_path, {1: good, 2: good}, start=()) as world:
-        have_run(world)
-        world.start(1, plaintext=True)
-        World.start(world, 2)
-        world.connect()
-        world.stop(2)
-        world.run(lambda: not any(one.up for one in world[1].links[2].connections))
-        assert not world[1].refuses_plaintext
-
-        world.start(2, plaintext=True)
-        world.run(lambda: world[1].refuses_plaintext and world[2].refuses_plaintext)
-        world.connect()
-
-
-def test_an_outsider_cannot_keep_the_fallback_open(good: list[str], tmp_path: Path) -> None:
-    with (
-        SecureWorld(tmp_path, {1: good, 2: good}, start=()) as world,
-        zmq.Context() as context,
-        context.socket(zmq.PUSH) as outsider,
-    ):
-        have_run(world)
-        world.start(1, plaintext=True)
-        outsider.linger, outsider.immediate = 0, True
-        outsider.connect(f"tcp://127.0.0.1:{world.listeners[1].getsockname()[1]}")
-        world.run(lambda: outsider.poll(0, zmq.POLLOUT))
-
-        world.start(2, plaintext=True)
-
-        world.run(lambda: not outsider.poll(0, zmq.POLLOUT))
-        assert world[1].refuses_plaintext
 
 
 def test_a_member_without_a_certificate_is_accepted_only_while_it_is_listed_at_http(

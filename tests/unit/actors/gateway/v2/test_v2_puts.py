@@ -25,7 +25,6 @@ EVENT = b'{"action":"set","node":{"key":"/a"}}\n'
 READY = {
     "auth_enabled": False,
     "no_space": False,
-    "lowest_release": 3,
     "committed_index": 8,
     "term": 2,
     "cluster_id": 1,
