@@ -78,9 +78,6 @@ WIRE: Final[dict[int, type]] = {
 }
 codec: Final = Codec(WIRE)
 
-# With up to this many requests in flight, a gateway writes each response at once.
-WATCHED_REQUESTS_MAX: Final = 2
-
 NEIGHBOURS: Final = {name: contract.neighbours for name, contract in CONTRACTS.items()}
 FIRST_OWN_TAG: Final = 128
 """The tags from this one on are for the messages of users' own actors, in the test kit."""

@@ -115,14 +115,6 @@ def stored_sums(execute: Callable[..., Any]) -> dict[Table, int] | None:
     return dict(zip(TABLES, _SUMS.unpack_from(packed.ljust(_SUMS.size)), strict=True))
 
 
-def altered_parts(execute: Callable[..., Any]) -> set[str] | None:
-    """Return the parts whose tables differ from their sums, or None without valid sums."""
-    totals = dict.fromkeys(TABLES, 0)
-    for _ in _add_all(execute, totals):
-        pass
-    return _altered(execute, totals)
-
-
 def check_sums(
     execute: Callable[..., Any], totals: dict[Table, int] | None = None
 ) -> Generator[None, None, None]:

@@ -20,9 +20,10 @@ from contextlib import suppress
 import pytest
 
 from tests.support import effort, seeds
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.disk import Disk
 from trouped.raft.conf_change import next_conf_state
-from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode, parse_changes
+from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode
 from trouped.raft.config import Config
 from trouped.raft.errors import ConfChangeError, RaftError
 from trouped.raft.messages import Message, MsgSnap

@@ -86,11 +86,6 @@ class Revisions:
         """The store's revision after this batch."""
         return self.rows[-1].revision if self.rows else self.after
 
-    @property
-    def changes_auth(self) -> bool:
-        """Whether an `AuthState` must be loaded again after this batch."""
-        return any(kind >= EventKind.AUTH_SAVED for _, kind, _, _ in self.events)
-
     def up_to(self, revision: int) -> Revisions:
         """Return the part of the batch that ends with the last state at `revision`."""
         rows = [row for row in self.rows if row.revision <= revision]

@@ -7,7 +7,7 @@ it. An empty ConfChangeV2 leaves the joint configuration. `context` is opaque to
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import TypeAlias
 
@@ -209,34 +209,3 @@ def _parse(data: bytes) -> Iterator[tuple[int, int | bytes]]:
             offset += value
         else:
             raise ValueError(f"unknown wire type {key & 7}")
-
-
-# Tests and traces write changes in a short form, such as "v1 l2 r3 u4" (see `parse_changes`).
-
-_LETTERS = {
-    "v": ConfChangeType.ADD_NODE,
-    "l": ConfChangeType.ADD_LEARNER_NODE,
-    "r": ConfChangeType.REMOVE_NODE,
-    "u": ConfChangeType.UPDATE_NODE,
-}
-_NAMES = {kind: letter for letter, kind in _LETTERS.items()}
-
-
-def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
-    """Parse changes written in the short form that tests and traces use. Raises ValueError.
-
-    For example, `v1 l2 r3 u4` adds voter 1, adds learner 2, removes node 3 and updates node 4.
-    """
-    changes = []
-    for token in text.split():
-        if len(token) < 2:
-            raise ValueError(f"unknown token {token}")
-        if token[0] not in _LETTERS:
-            raise ValueError(f"unknown input: {token}")
-        changes.append(ConfChangeSingle(_LETTERS[token[0]], int(token[1:])))
-    return tuple(changes)
-
-
-def describe_changes(changes: Sequence[ConfChangeSingle]) -> str:
-    """Format changes in the short form that `parse_changes` reads."""
-    return " ".join(f"{_NAMES[change.type]}{change.node_id}" for change in changes)

@@ -1,4 +1,4 @@
-"""The clients and watchers of a scenario's load. They record what they observe in a History.
+"""The clients and watchers of scenarios and the fault matrix, which record what they observe.
 
 They touch only keys under the history's prefix. Each stays with one member, so that a member that
 is cut off keeps being asked, and can be caught giving a stale answer.
@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any, Final
 
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import Code
 from trouped.net.client.client import Client
 from trouped.net.client.errors import CallError
 from trouped.scenario.checker import model
@@ -86,9 +87,11 @@ class LoadClient:
                 call.answer = await self._send(request, serializable)
         except TimeoutError:
             call.error = "no response in time" if call.is_sent else "cannot connect"
+            call.code = Code.DEADLINE_EXCEEDED
             self.connection.disconnect()
         except CallError as error:
             call.error = str(error) if call.is_sent else f"cannot connect: {error}"
+            call.code = error.code
         call.returned = self._now()
         self._remember(call)
         return call
@@ -162,6 +165,7 @@ async def watch(log: WatchLog, prefix: bytes, connection: Client, now: Clock) ->
             log.error = f"cannot connect: {str(error) or 'no response in time'}"
         finally:
             connection.disconnect()
+        log.interrupted_at.append(now())
         await asyncio.sleep(RETRY_SECONDS)
 
 

@@ -86,7 +86,7 @@ def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path, figure:
     effort.record(ROUNDS * len(KILLED), "kills")
     for name, seconds in added.items():
         print(f"{name:12} p99 {p99(seconds) * 1e3:4.0f} ms, worst {max(seconds) * 1e3:4.0f} ms")  # noqa: T201
-    print(f"{load.acknowledged} puts, {counted} counted, {ROUNDS * len(KILLED)} kills")  # noqa: T201
+    print(f"{len(load.acknowledged_at)} puts, {counted} counted, {ROUNDS * len(KILLED)} kills")  # noqa: T201
     assert {name: some for name, some in errors.items() if some} == {}
     assert counters.errors == set()
     assert wrong == ""

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import effort
+from tests.support.actors.declared_effects import cluster_summary, is_wrong_at_any_speed, summary
 from tests.support.figures import Figure
 from trouped.cli.troupectl import run
 from trouped.scenario.matrix.cell import Cell
@@ -19,7 +20,6 @@ from trouped.scenario.matrix.declared import (
     FAULTS,
     FSYNC_FAIL,
     FSYNC_SLOW,
-    NOT_APPLICABLE,
     ROLES,
     STORM,
     ZYGOTE_FAULTS,
@@ -28,7 +28,7 @@ from trouped.scenario.matrix.declared import (
     exit_code_declared,
 )
 from trouped.scenario.matrix.run import measure_all
-from trouped.scenario.matrix.table import cluster_summary, row, summary
+from trouped.scenario.matrix.table import row
 from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
@@ -58,7 +58,7 @@ def test_every_cell_is_as_declared(role: str, tmp_path: Path, figure: Figure) ->
     found = list(measure_all(tmp_path, all_rows(role), role))
     effort.record(len(found), "faults")
 
-    assert [one for one in found if one.is_wrong_at_any_speed()] == []
+    assert [one for one in found if is_wrong_at_any_speed(one)] == []
     figure(
         f"{role}: faults with another delay than declared",
         sum(bool(one.wrong()) for one in found),
@@ -76,8 +76,7 @@ def test_every_actor_and_every_fault_has_a_row() -> None:
     }
     for fault in (FSYNC_SLOW, FSYNC_FAIL):
         measured = {actor for actor, row in rows if row == fault} - {"disk"}
-        refused = {actor for actor, _, why in NOT_APPLICABLE if why == "it syncs no file"}
-        assert sorted([*measured, *refused]) == sorted([*ACTORS, "zygote"])
+        assert measured == set(SYNCING)
 
 
 def test_each_actor_that_cannot_start_has_its_own_exit_code() -> None:
@@ -139,8 +138,8 @@ def test_effect_that_matches_the_declared_one_is_not_reported() -> None:
     ],
 )
 def test_a_wrong_answer_is_a_failure_but_a_slow_one_is_not(wrong: Cell) -> None:
-    assert wrong.is_wrong_at_any_speed()
-    assert not cell(put=3.0).is_wrong_at_any_speed()
+    assert is_wrong_at_any_speed(wrong)
+    assert not is_wrong_at_any_speed(cell(put=3.0))
 
 
 def test_the_table_shows_the_declared_beside_the_measured() -> None:

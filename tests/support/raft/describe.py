@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from trouped.raft.conf_change_codec import ConfChangeDecodeError, as_v2, decode, describe_changes
+from tests.support.raft.changes import describe_changes
+from trouped.raft.conf_change_codec import ConfChangeDecodeError, as_v2, decode
 from trouped.raft.describe import describe_conf_state, quote
 from trouped.raft.messages import Message, MsgReadIndex, MsgReadIndexResp
 from trouped.raft.ready import Ready

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from tests.support.datadriven import Command
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.describe import describe_entries, describe_message, describe_ready
 from tests.support.raft.disk import Disk
 from trouped.actors.raft_node.batching.replication import Replicator
@@ -25,7 +26,6 @@ from trouped.raft.conf_change_codec import (
     ConfChangeV2,
     as_v2,
     decode,
-    parse_changes,
 )
 from trouped.raft.config import Config, ReadOnlyOption
 from trouped.raft.errors import RaftError

@@ -164,7 +164,6 @@ def test_the_compact_revision_only_rises_and_never_passes_the_revision(asked, co
 def test_what_a_batch_says_about_itself():
     events = [(2, kind, 0, 0) for kind in EventKind]
 
-    assert [e[1] for e in events if Revisions(1, (), [events[0], e]).changes_auth] == [3, 4, 5]
     assert Revisions(1, [FIRST], events, 7).up_to(2) == Revisions(1, [], events, 7)
     assert Revisions(1).compact_revision == -1
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support import datadriven
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.testdata import ours, upstream
 from trouped.raft.conf_change import (
     Change,
@@ -27,7 +28,6 @@ from trouped.raft.conf_change import (
     next_conf_state,
     restore,
 )
-from trouped.raft.conf_change_codec import describe_changes, parse_changes
 from trouped.raft.state import ConfState, EntryType
 from trouped.raft.tracker import TrackerConfig
 
@@ -189,9 +189,3 @@ def test_a_normal_entry_is_no_change() -> None:
         decode(EntryType.NORMAL, b"")
     with pytest.raises(ConfChangeDecodeError):
         decode(EntryType.CONF_CHANGE, b"\x22\x7f")
-
-
-def test_the_short_form_reads_what_it_writes() -> None:
-    assert describe_changes(parse_changes("v1 l2 r3 u4")) == "v1 l2 r3 u4"
-    with pytest.raises(ValueError, match="unknown input: x1"):
-        parse_changes("x1")

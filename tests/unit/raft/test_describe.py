@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.describe import describe_entry, describe_message, describe_ready
-from trouped.raft.conf_change_codec import (
-    ConfChange,
-    ConfChangeType,
-    ConfChangeV2,
-    encode,
-    parse_changes,
-)
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, ConfChangeV2, encode
 from trouped.raft.describe import describe_conf_change, quote
 from trouped.raft.messages import PEER_MESSAGES, MsgApp, MsgReadIndexResp
 from trouped.raft.ready import Ready

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.network import ELECTION_TICK, Network
 from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeTransition,
     ConfChangeType,
     ConfChangeV2,
-    parse_changes,
 )
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgTimeoutNow
 from trouped.raft.roles import FOLLOWER

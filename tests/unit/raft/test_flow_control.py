@@ -6,8 +6,9 @@ from itertools import product
 
 import pytest
 
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.nodes import THREE, a_leader, sent
-from trouped.raft.conf_change_codec import ConfChangeV2, parse_changes
+from trouped.raft.conf_change_codec import ConfChangeV2
 from trouped.raft.inflights import Inflights
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeatResp, MsgSnap, MsgTimeoutNow
 from trouped.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress, ProgressState

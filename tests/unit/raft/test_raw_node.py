@@ -6,14 +6,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.network import Network, Server
-from trouped.raft.conf_change_codec import (
-    ConfChange,
-    ConfChangeType,
-    ConfChangeV2,
-    encode,
-    parse_changes,
-)
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, ConfChangeV2, encode
 from trouped.raft.config import Config, StoredState
 from trouped.raft.errors import (
     ConfChangeError,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from itertools import product
 
+from tests.support.raft.changes import parse_changes
 from tests.support.raft.nodes import a_leader, a_node, sent
 from trouped.raft.conf_change import next_conf_state
-from trouped.raft.conf_change_codec import ConfChangeTransition, ConfChangeV2, parse_changes
+from trouped.raft.conf_change_codec import ConfChangeTransition, ConfChangeV2
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat, MsgPreVoteResp, MsgVoteResp
 from trouped.raft.raw_node import RawNode

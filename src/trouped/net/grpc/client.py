@@ -91,11 +91,6 @@ class ClientCall:
             data = PREFIX.pack(0, len(message)) + message
             self._connection.send(self.stream_id, data, last=last)
 
-    def half_close(self) -> None:
-        """Signal to the server that no more messages follow."""
-        if not self.ended:
-            self._connection.send(self.stream_id, b"", last=True)
-
     def cancel(self) -> None:
         """Cancel the call, without notifying its receiver."""
         self.receiver = None

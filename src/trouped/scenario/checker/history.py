@@ -44,6 +44,8 @@ class Call:
     answer: Answer | None = None
     error: str = ""
     is_sent: bool = True
+    code: int = 0
+    """The gRPC status of the error."""
 
     @property
     def change(self) -> tuple[bytes, bytes | None] | None:
@@ -123,6 +125,7 @@ class WatchLog:
     """The revisions that the watcher had to skip, because they were compacted."""
     error: str = ""
     """Why the watcher was last interrupted."""
+    interrupted_at: list[float] = field(default_factory=list)
 
 
 @dataclass(slots=True)

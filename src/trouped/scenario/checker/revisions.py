@@ -50,7 +50,6 @@ class ByRevision:
         self._culprits: tuple[str, tuple[Operation, ...]] = ("", ())
         self._depth = 0
         self._why = ""
-        self._trail: list[str] = []
         for op in operations:
             if op.returned is not None:
                 self._place(op)

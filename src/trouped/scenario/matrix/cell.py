@@ -99,21 +99,6 @@ class Cell:
             return Effect.NONE
         return Effect.SECOND if added <= 1 else Effect.FIVE if added <= 5 else Effect.LONG
 
-    def is_wrong_at_any_speed(self) -> bool:
-        """Whether the run shows a failure that no slow machine explains."""
-        undeclared_errors = {
-            error
-            for subject in self.added
-            if self.effect(subject) not in declared(self.actor, self.fault, subject, self.role)
-            for error in self.errors[subject]
-        }
-        return bool(
-            self.data
-            or self.exit_code != exit_code_declared(self.actor, self.fault)
-            or self.has_wrong_elections
-            or undeclared_errors
-        )
-
     def wrong(self) -> list[str]:
         """Describe each way in which this run differs from the declaration."""
         found = []

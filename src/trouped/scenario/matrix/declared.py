@@ -63,16 +63,6 @@ ENDING: Final = (
 """The rows in which the member exits."""
 SMALL_FILES: Final = (("applier", FSYNC_SLOW), ("applier", FSYNC_FAIL))
 """Rows measured with scaled-down files: normally the applier syncs once per 256 MiB of WAL."""
-NOT_APPLICABLE: Final = (
-    *(
-        (actor, "syncs are slow or fail", "it syncs no file")
-        for actor in ACTORS
-        if actor not in SYNCING
-    ),
-    ("zygote", "syncs are slow or fail", "it syncs no file"),
-    ("zygote", "slow, hog, flood, and what else an actor is ordered", "it has no mailbox"),
-)
-"""(actor, faults, the reason why they cannot be injected)."""
 LOST: Final = ("drop", "reorder")
 """An edge delivers in order or not at all, so each of these faults blocks it while it lasts."""
 AFFECTED: Final[dict[str, dict[str, tuple[str, ...]]]] = {

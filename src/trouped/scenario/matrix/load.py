@@ -1,8 +1,7 @@
-"""The client load of the fault matrix, which records the latency and errors of every call.
+"""Runs a scenario's clients against one member, and says how a fault has delayed them.
 
-Each subject (a kind of request) is a closed loop on its own connection, with a short pause between
-calls and no retries. The calls that count for a fault are those in flight when it was injected and
-those started later.
+Each subject (a kind of request) is a closed loop on its own connection, without retries. The calls
+that count for a fault are those in flight when it was injected and those started later.
 """
 
 from __future__ import annotations
@@ -11,52 +10,36 @@ import asyncio
 import statistics
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections import Counter
 from contextlib import closing
-from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from google.protobuf.message import Message
 
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.kv.errors import Code
 from trouped.net.client.calls import M, parse
 from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.errors import CallError
+from trouped.scenario.checker import model
+from trouped.scenario.checker.history import History, WatchLog
+from trouped.scenario.clients import RETRY_SECONDS, LoadClient, watch
 from trouped.scenario.matrix.declared import ALL
 
 CALL_SECONDS: Final = 15.0
 REST_SECONDS: Final = 0.004
-RECONNECT_SECONDS: Final = 0.02
 HEALTHY_SECONDS: Final = 30.0
 LEASE_SECONDS: Final = 60
-KEY: Final = b"matrix/counter"
-
-
-@dataclass
-class Calls:
-    """One subject's calls, each as (start, end, error or ""), in CLOCK_MONOTONIC seconds."""
-
-    spans: list[tuple[float, float, str]] = field(default_factory=list)
-    in_flight_since: float = 0.0
-
-    def end(self, error: str = "") -> None:
-        """Record the end of the call in flight, or the failure of an idle stream."""
-        now = time.monotonic()
-        self.spans.append((self.in_flight_since or now, now, error))
-        self.in_flight_since = 0.0
-
-
-Work = Callable[[Client, Calls], Awaitable[None]]
+PUT, GET, SERIALIZABLE_GET, WATCH, KEEP_ALIVE = ALL
+Span = tuple[float, float, str]
+"""A call's start and end in CLOCK_MONOTONIC seconds, and its error or ""."""
 
 
 class Load:
-    """Runs all subjects on a thread. A context manager; `calls` is keyed by subject."""
+    """Runs all subjects on a thread, under a new prefix. A context manager."""
 
-    def __init__(self, endpoint: str, key: bytes = KEY) -> None:
+    def __init__(self, endpoint: str, prefix: bytes = b"matrix/") -> None:
         """Raises CallError."""
         self._config = ClientConfig(
             (Endpoint(endpoint, is_secure=False),),
@@ -64,18 +47,15 @@ class Load:
             command_seconds=CALL_SECONDS,
             keepalive_seconds=0,
         )
-        self._key = key
-        self._ending = threading.Event()
-        self.calls = {subject: Calls() for subject in ALL}
-        self.acknowledged = 0
-        self._acknowledged_at: dict[int, float] = {}
-        self._attempts = 0
-        self._next_revision = 0
-        self._values: set[bytes] = set()
-        self._doubled: set[bytes] = set()
+        self._prefix, self._key = prefix, prefix + b"counter"
+        self._spans: dict[str, list[Span]] = {subject: [] for subject in ALL}
+        self._in_flight_since: dict[str, float] = {}
+        self.acknowledged_at: dict[int, float] = {}
+        """When each put was acknowledged, by revision."""
         grant = pb.LeaseGrantRequest(TTL=LEASE_SECONDS)
-        self._lease = self._call_once("Lease/LeaseGrant", grant, pb.LeaseGrantResponse).ID
-        self._version_before = self._version()
+        self._lease = self._call_once("Lease/LeaseGrant", grant, pb.LeaseGrantResponse)
+        self._watched = WatchLog("", self._lease.header.revision)
+        self._ending = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True)
 
     def __enter__(self) -> Load:
@@ -94,87 +74,76 @@ class Load:
 
         return asyncio.run(call())
 
-    def _version(self) -> int:
-        found = self._call_once("KV/Range", pb.RangeRequest(key=self._key), pb.RangeResponse).kvs
-        return found[0].version if found else 0
-
-    # --- subjects ---------------------------------------------------------------------------------
-
     async def _run(self) -> None:
-        gets = partial(self._get, serializable=False), partial(self._get, serializable=True)
-        works: tuple[Work, ...] = self._put, *gets, self._watch, self._keep_alive
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(loop) for loop in map(self._loop, ALL, works)]
+            tasks = [group.create_task(self._loop(subject)) for subject in ALL]
             await asyncio.to_thread(self._ending.wait)
             for task in tasks:
                 task.cancel()
 
-    async def _loop(self, subject: str, work: Work) -> None:
-        calls = self.calls[subject]
-        with Client(self._config) as client:
+    async def _loop(self, subject: str) -> None:
+        with Client(self._config) as connection:
+            if subject == WATCH:
+                await watch(self._watched, self._prefix, connection, time.monotonic)
+            history = History(self._prefix, 0, is_exclusive=False)
+            client = LoadClient(0, "", connection, history, time.monotonic)
             while not self._ending.is_set():
-                try:
-                    await work(client, calls)
-                except CallError as error:
-                    calls.end(Code(error.code).name)
-                    await asyncio.sleep(RECONNECT_SECONDS)
-                await asyncio.sleep(REST_SECONDS)
+                self._in_flight_since[subject] = time.monotonic()
+                work = (
+                    self._renew(connection)
+                    if subject == KEEP_ALIVE
+                    else self._call(client, subject)
+                )
+                self._end(subject, error := await work)
+                history.calls.clear()  # so many objects would make the collector delay the calls
+                await asyncio.sleep(RETRY_SECONDS if error else REST_SECONDS)
 
-    async def _put(self, client: Client, calls: Calls) -> None:
-        # Each attempt writes a unique value, so a repeated value reveals a duplicate apply.
-        self._attempts += 1
-        calls.in_flight_since = time.monotonic()
-        request = pb.PutRequest(key=self._key, value=b"%d" % self._attempts)
-        response = await client.call("KV/Put", request, pb.PutResponse)
-        self.acknowledged += 1
-        if response.header.revision >= self._next_revision:  # its event has yet to come
-            self._acknowledged_at[response.header.revision] = time.monotonic()
-        calls.end()
+    def _end(self, subject: str, error: str) -> None:
+        self._spans[subject].append((self._in_flight_since.pop(subject), time.monotonic(), error))
 
-    async def _get(self, client: Client, calls: Calls, *, serializable: bool) -> None:
-        calls.in_flight_since = time.monotonic()
-        request = pb.RangeRequest(key=self._key, serializable=serializable)
-        await client.call("KV/Range", request, pb.RangeResponse)
-        calls.end()
+    async def _call(self, client: LoadClient, subject: str) -> str:
+        request = (
+            model.Put(self._key, client.unique_value())
+            if subject == PUT
+            else model.Range(self._key)
+        )
+        call = await client.call(request, CALL_SECONDS, serializable=subject == SERIALIZABLE_GET)
+        if call.answer is not None and subject == PUT:
+            self.acknowledged_at[call.answer.revision] = call.returned
+        return "" if call.answer else Code(call.code).name
 
-    async def _watch(self, client: Client, calls: Calls) -> None:
-        """Measure the delay from a put's response to its event. A broken stream is an error."""
-        create = pb.WatchCreateRequest(key=self._key, start_revision=self._next_revision)
-        request = pb.WatchRequest(create_request=create)
-        async for response in client.stream("Watch/Watch", request, pb.WatchResponse):
-            for event in response.events:
-                self._next_revision = event.kv.mod_revision + 1
-                self._seen(calls, event.kv)
-        calls.end("the stream has ended")
+    async def _renew(self, connection: Client) -> str:
+        """Renew the lease on one stream until that fails, and return the error."""
+        request = pb.LeaseKeepAliveRequest(ID=self._lease.ID)
+        try:
+            session = await connection.connect()
+            with closing(session.open("Lease/LeaseKeepAlive", request, ())) as stream:
+                while parse(pb.LeaseKeepAliveResponse, await stream.next()).TTL > 0:
+                    self._end(KEEP_ALIVE, "")
+                    await asyncio.sleep(5 * REST_SECONDS)
+                    self._in_flight_since[KEEP_ALIVE] = time.monotonic()
+                    stream.send(request.SerializeToString())
+        except CallError as error:
+            return Code(error.code).name
+        return "TTL 0"
 
-    def _seen(self, calls: Calls, pair: KeyValue) -> None:
-        now = time.monotonic()
-        if pair.value in self._values:
-            self._doubled.add(pair.value)
-        self._values.add(pair.value)
-        answered = self._acknowledged_at.pop(pair.mod_revision, now)
-        calls.spans.append((min(answered, now), now, ""))
-
-    async def _keep_alive(self, client: Client, calls: Calls) -> None:
-        calls.in_flight_since = time.monotonic()
-        request, session = pb.LeaseKeepAliveRequest(ID=self._lease), await client.connect()
-        with closing(session.open("Lease/LeaseKeepAlive", request, ())) as stream:
-            while True:
-                answer = parse(pb.LeaseKeepAliveResponse, await stream.next())
-                calls.end("" if answer.TTL > 0 else "TTL 0")
-                await asyncio.sleep(5 * REST_SECONDS)
-                calls.in_flight_since = time.monotonic()
-                stream.send(request.SerializeToString())
-
-    # --- results ----------------------------------------------------------------------------------
+    def _last_spans(self, subject: str, count: int = 0) -> list[Span]:
+        """Return the last spans, or all. That of an event begins with the answer to its put."""
+        if subject != WATCH:
+            return self._spans[subject][-count:]
+        answered, log = self.acknowledged_at, self._watched
+        return [(at, at, Code.UNAVAILABLE.name) for at in log.interrupted_at[-count:]] + [
+            (min(answered.get(event.kv.mod_revision, event.at), event.at), event.at, "")
+            for event in log.events[-count:]
+        ]
 
     def wait_healthy(self, moment: float) -> bool:
         """Wait until every subject has had a successful call that started after `moment`."""
         until = time.monotonic() + HEALTHY_SECONDS
         while time.monotonic() < until:
             if all(
-                any(began >= moment and not error for began, _, error in calls.spans[-50:])
-                for calls in self.calls.values()
+                any(began >= moment and not error for began, _, error in self._last_spans(one, 50))
+                for one in ALL
             ):
                 return True
             time.sleep(0.005)
@@ -182,23 +151,23 @@ class Load:
 
     def added(self, subject: str, moment: float) -> tuple[float, set[str]]:
         """Return the worst latency above the median since `moment`, and the errors."""
-        calls = self.calls[subject]
-        spans = list(calls.spans)
+        spans, now = self._last_spans(subject), time.monotonic()
         usual = statistics.median([e - b for b, e, bad in spans if not bad][:200] or [0.0])
         since = [span for span in spans if span[1] >= moment]
-        worst = max((ended - began for began, ended, _ in since), default=0.0)
-        if in_flight_since := calls.in_flight_since:
-            worst = max(worst, time.monotonic() - in_flight_since)
+        since.append((self._in_flight_since.get(subject, now), now, ""))
+        worst = max(ended - began for began, ended, _ in since)
         return max(0.0, worst - usual), {error for _, _, error in since if error}
 
     def data_error(self) -> str:
         """Describe lost or duplicated puts, or return "" if each was applied exactly once."""
-        acknowledged = self.acknowledged
-        version = self._version() - self._version_before
-        if version < acknowledged:
-            return f"lost: {acknowledged} acknowledged, {version} applied"
-        if version > self._attempts:
-            return f"doubled: {self._attempts} asked for, {version} applied"
-        if self._doubled:
-            return f"doubled: {sorted(self._doubled)[:5]}"
-        return ""
+        acknowledged = len(self.acknowledged_at)
+        get = pb.RangeRequest(key=self._key)
+        found = self._call_once("KV/Range", get, pb.RangeResponse).kvs
+        applied, sent = found[0].version if found else 0, len(self._spans[PUT]) + 1
+        values = Counter(event.kv.value for event in list(self._watched.events))
+        if applied < acknowledged:
+            return f"lost: {acknowledged} acknowledged, {applied} applied"
+        if applied > sent:
+            return f"doubled: {sent} asked for, {applied} applied"
+        doubled = [value for value, count in values.items() if count > 1]
+        return f"doubled: {doubled[:5]}" if doubled else ""

@@ -13,7 +13,7 @@ from trouped.faults.injector import inject
 from trouped.faults.listing import listing
 from trouped.scenario.matrix.cell import INJECTIONS, Cell
 from trouped.scenario.matrix.declared import ALL, ENDING, FSYNC_SLOW, OTHERS, SINGLE, SMALL_FILES
-from trouped.scenario.matrix.load import KEY, Load
+from trouped.scenario.matrix.load import Load
 from trouped.storage.fs.files import SCALE_VARIABLE
 from trouped.supervisor.local.cluster import ClusterError, LocalClusterMember, local_cluster
 
@@ -48,7 +48,7 @@ def measure_all(
             member.dies_with_parent = True
         with cluster, ExitStack() as stack:
             loads = [
-                stack.enter_context(Load(member.endpoint, KEY + member.name.encode()))
+                stack.enter_context(Load(member.endpoint, f"matrix/{member.name}/".encode()))
                 for member in cluster.members[:2]
             ]
             for actor, fault in own:

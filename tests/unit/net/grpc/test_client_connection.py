@@ -1,6 +1,7 @@
 """A call on a connection that has just been lost fails as unavailable, so that it is retried."""
 
 import asyncio
+from operator import methodcaller
 
 import pytest
 
@@ -23,7 +24,10 @@ def test_a_request_on_a_lost_connection_is_unavailable(lost):
     assert raised.value.code == Code.UNAVAILABLE
 
 
-@pytest.mark.parametrize(("action", "codes"), [("half_close", [Code.UNAVAILABLE]), ("cancel", [])])
+@pytest.mark.parametrize(
+    ("action", "codes"),
+    [(methodcaller("send", b"", last=True), [Code.UNAVAILABLE]), (methodcaller("cancel"), [])],
+)
 def test_a_refused_call_can_be_closed_before_it_is_told(lost, action, codes):
     ends = []
 
@@ -32,7 +36,7 @@ def test_a_refused_call_can_be_closed_before_it_is_told(lost, action, codes):
             ends.append(code)
 
     async def main():
-        getattr(lost.call(b"/etcdserverpb.Watch/Watch", Receiver()), action)()
+        action(lost.call(b"/etcdserverpb.Watch/Watch", Receiver()))
         await asyncio.sleep(0)
 
     asyncio.run(main())
