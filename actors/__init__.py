@@ -1,1 +1,1 @@
-"""One package for each actor, and the messages that they exchange."""
+"""One package for each actor, and the packages that support them. README.md says which is which."""

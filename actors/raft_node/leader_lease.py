@@ -4,10 +4,13 @@ The raft node sends the lease to those two actors as a Grant message, and renews
 round. The lease begins at the start of a round that a quorum has confirmed. It lasts one election
 timeout minus one heartbeat interval.
 
-No other leader can be elected during the lease. Every follower that confirmed the round has heard
-from the leader since the round started, through a heartbeat or a ReadIndex response
-(raft/read_only.py). It will not vote for another member until an election timeout has passed. One
-heartbeat interval is subtracted because followers count ticks, and the first tick may come at once.
+No election timeout can replace the leader during the lease. Every follower that confirmed the round
+has heard from the leader since the round started, through a heartbeat or a ReadIndex response
+(raft/read_only.py), and ignores ordinary campaigns for an election timeout. One heartbeat interval
+is subtracted because followers count ticks, and the first tick may come at once.
+
+A leadership transfer or a forced campaign can still elect another leader. Safety therefore rests on
+the term: each proposal names the lease's term, and the applier drops it in any other.
 
 The deadline is an absolute time on CLOCK_BOOTTIME, so a Grant in the mailbox of a frozen actor has
 expired by the time the actor resumes.

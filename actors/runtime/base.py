@@ -1,9 +1,11 @@
 """The base class of all actors: one process with one mailbox and dispatch by message type.
 
-pykka starts and stops the actor. In between, the mailbox's loop (transport/local/mailbox.py) runs
-on the process's main thread. The control socket is served by a separate thread, so a busy or stuck
-actor can still be inspected. An exception in a handler exits the process, and the supervisor
-decides whether to restart it.
+pykka provides the life cycle and its hooks: `on_start`, `on_stop` and `on_failure`. Its inbox, its
+thread and its loop are replaced by the mailbox (transport/local/mailbox.py), which runs on the
+process's main thread, and passes other actors' messages straight to their handlers.
+
+The control socket is served by a separate thread, so a busy or stuck actor can still be inspected.
+An exception in a handler exits the process, and the supervisor decides whether to restart it.
 """
 
 from __future__ import annotations
@@ -284,11 +286,19 @@ class Actor(pykka.ThreadingActor):
             super()._actor_loop()
         finally:  # a simulated process ends, but pykka's registry lives on
             pykka.ActorRegistry.unregister(self.actor_ref)
+        if self.failure is not None:
+            self._call_failure_hook(self.failure)
         self.links.close()
         if self.failure is not None:
             raise self.failure
         if self._restarts:
             raise SystemExit(RESTART_EXIT_CODE)
+
+    def _call_failure_hook(self, error: BaseException) -> None:
+        try:
+            self.on_failure(type(error), error, error.__traceback__)
+        except Exception as other:  # noqa: BLE001 - it must not replace the real failure
+            self.log.warning("on_failure has failed too", error=repr(other))
 
     def restart(self) -> None:
         """Exit after this turn, to be started again at once. Thread-safe."""

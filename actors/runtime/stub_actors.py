@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import zmq
 
@@ -64,7 +64,7 @@ class Neighbours:
         self._shm = shm
         self._world = world
         self._codec = codec_for(contract)
-        self._poller = world.bus.poller() if world.bus else zmq.Poller()
+        self._poller = cast(zmq.Poller, world.bus.poller()) if world.bus else zmq.Poller()
         self._sockets: dict[Any, str] = {}
         self._stubs: dict[str, _Neighbour] = {}
         self.welcomes: dict[str, list[int]] = {}

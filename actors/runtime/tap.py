@@ -321,7 +321,7 @@ def _batch(data: bytes) -> Any:
     shown = []
     for op, request in list(zip(batch.ops, batch.requests, strict=True))[:LIST_MAX]:
         kind = SHOWN.get(op)
-        name = Op(op).name.lower() if op in Op._value2member_map_ else f"op {op}"
+        name = Op(op).name.lower() if op in list(Op) else f"op {op}"
         if kind is None:
             shown.append(f"{name} <{len(request)} bytes>")
             continue

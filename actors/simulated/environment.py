@@ -24,8 +24,8 @@ class Simulation(Environment):
 
     def __init__(self, seed: int = 0, disk: Callable[[Scheduler], Disk] = Disk) -> None:
         self.scheduler = scheduler = Scheduler(seed)
-        self.network = Network(scheduler)
-        self.bus = Bus(self.network)
+        self.network: Network = Network(scheduler)
+        self.bus: Bus = Bus(self.network)
         self.disk = disk(scheduler)
         self.new_event_loop = partial(EventLoop, scheduler, self.monotonic)
         self.start_helper = partial(Helper, scheduler)

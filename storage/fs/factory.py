@@ -8,30 +8,17 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Protocol
+from typing import cast
 
 from trouped.environment import env
 from trouped.storage.fs.checksum_vfs import base_vfs
 from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, Files, OsFiles
 
 
-class FileSystem(Protocol):
-    """A replacement for all file operations, SQLite's included."""
-
-    def files(self) -> Files:
-        """Return the operations on the Raft log and snapshot files."""
-        ...
-
-    def vfs(self) -> str:
-        """Return the name of a registered SQLite VFS."""
-        ...
-
-
 def default_files() -> Files:
     """Return the `Files` implementation that this process should use."""
-    disk: FileSystem | None = env.disk
-    if disk is not None:
-        return disk.files()
+    if env.disk is not None:
+        return cast(Files, env.disk.files())
     if control := os.environ.get(FAULT_VARIABLE):
         from trouped.storage.fs.faults import FaultyFiles
 
@@ -41,9 +28,8 @@ def default_files() -> Files:
 
 def default_vfs(*, writable: bool = True) -> str:
     """Return the name of the SQLite VFS that this process should use."""
-    disk: FileSystem | None = env.disk
-    if disk is not None:
-        return disk.vfs()
+    if env.disk is not None:
+        return env.disk.vfs()
     if writable and (control := os.environ.get(FAULT_VARIABLE)):
         from trouped.storage.fs.faults import faulty_vfs
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.main import run
+from trouped.actors.simulated.bus import Router
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.simulated.scheduler import Killed
 from trouped.environment import using
@@ -62,7 +63,7 @@ class VirtualProcess:
         """Send a control command. Raises ControlTimeoutError."""
         world, context = self._world, self._context
         control = world.bus.bound.get(f"ipc://{context.run_dir}/{context.name}.ctl")
-        if control is not None:
+        if isinstance(control, Router):
             control.request({"cmd": command, **arguments})
             with using(world):
                 world.sleep(ANSWER_SECONDS)

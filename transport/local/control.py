@@ -14,6 +14,7 @@ import msgpack
 import zmq
 
 from trouped.environment import env
+from trouped.transport.local.zmq_context import shared_context
 
 Handler = Callable[[dict[str, Any]], dict[str, Any]]
 REQUEST_BYTES_MAX: Final = 64 << 10
@@ -40,7 +41,7 @@ class ControlServer:
     def start(self) -> None:
         """Bind the socket, replacing any old socket file, and start the thread."""
         self._path.unlink(missing_ok=True)
-        self._socket: zmq.Socket[bytes] = (env.bus or zmq.Context.instance()).socket(zmq.ROUTER)
+        self._socket: zmq.Socket[bytes] = shared_context().socket(zmq.ROUTER)
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.setsockopt(zmq.MAXMSGSIZE, REQUEST_BYTES_MAX)
         self._socket.bind(f"ipc://{self._path}")

@@ -44,6 +44,7 @@ from trouped.environment import env
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.edge_faults import EdgeFaults
+from trouped.transport.local.zmq_context import shared_context
 from trouped.transport.shm.backlog import SENT
 from trouped.transport.shm.recorder import HEADER, Kind, Recorder
 from trouped.transport.shm.table import (
@@ -211,7 +212,7 @@ class Links:
             for peer in self._incoming
         }
         self._by_position = {shm.position(peer): state for peer, state in self._incoming.items()}
-        self._context: zmq.Context[zmq.Socket[bytes]] = env.bus or zmq.Context.instance()
+        self._context = shared_context()
         self.socket = self._context.socket(zmq.PULL)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVHWM, SEND_HWM)

@@ -26,6 +26,7 @@ import zmq
 
 from trouped.environment import env
 from trouped.transport.local.exit_notice import decode_notice
+from trouped.transport.local.zmq_context import shared_context
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import Peers
 from trouped.transport.peers.zeromq.connection import Poll
@@ -81,7 +82,7 @@ class DebugRelay:
         self._answers: deque[tuple[int, _Payload]] = deque()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         weakref.finalize(self, os.close, self._wake).atexit = False
-        self._socket: zmq.Socket[bytes] = (env.bus or zmq.Context.instance()).socket(zmq.ROUTER)
+        self._socket: zmq.Socket[bytes] = shared_context().socket(zmq.ROUTER)
         self._socket.setsockopt(zmq.LINGER, 0)
         self._socket.setsockopt(zmq.MAXMSGSIZE, 2 * QUERY_BYTES_MAX)
         self._socket.bind(f"ipc://{run_dir / SOCKET_FILE}")

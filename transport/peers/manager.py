@@ -39,14 +39,13 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
-import zmq
-
 from trouped.base.log_limit import LogLimit
 from trouped.environment import env
 from trouped.kv.version import OLDEST_PEER_RELEASE, RELEASE, TOO_OLD, VERSION
 from trouped.policy.link_estimate import LinkEstimate, network_seconds, patience
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal
 from trouped.transport.local.log import Logger
+from trouped.transport.local.zmq_context import new_context
 from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.address_hint import NO_HINT, encode_hint, hinted_host
 from trouped.transport.peers.faults import Fault, Faults
@@ -83,7 +82,7 @@ from trouped.transport.peers.plaintext_policy import (
 )
 from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.timing import PING_HEARTBEATS
-from trouped.transport.peers.zeromq.connection import Connection, Context, Poll
+from trouped.transport.peers.zeromq.connection import Connection, Poll
 from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_tunnel
 
 __all__ = ["PeerMember", "PeerSettings", "Peers", "Received"]
@@ -161,7 +160,7 @@ class Peers:
         """When all peers are to be pinged next. They share one time, to save wake-ups."""
         self._next_ping = self._next_dial = self._status_deadline = 0.0
         self._log_limit = LogLimit(LOG_SECONDS)
-        self._context: Context = env.bus or zmq.Context()
+        self._context = new_context()
         self._tunnel = open_tunnel(settings)
         self._one_shots = OneShotSender(
             self._context, poll, settings.timing, settings.keys, self._tunnel

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import zmq
 
@@ -15,7 +15,7 @@ class PollLoop:
     """Implements zeromq.connection.Poll with a ZeroMQ poller. Call `run_once` in a loop."""
 
     def __init__(self) -> None:
-        self._poller = env.bus.poller() if env.bus else zmq.Poller()
+        self._poller = cast(zmq.Poller, env.bus.poller()) if env.bus else zmq.Poller()
         self._watched: dict[Any, Callable[[], None]] = {}
         self._wake_at = math.inf
 

@@ -13,7 +13,7 @@ import gc
 import os
 import select
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from queue import SimpleQueue
@@ -22,10 +22,12 @@ from random import SystemRandom
 from threading import Event as RealEvent
 from threading import Lock
 from threading import Thread as RealThread
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
+from typing import IO, TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
     from concurrent.futures import Executor, Future
+    from socket import socket as Socket  # noqa: N812 - `socket` is also a method below
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -59,6 +61,36 @@ class Event(Protocol):
         """Wait until the flag is set; return False after a timeout."""
 
 
+class Bus(Protocol):
+    """A replacement for ZeroMQ, whose sockets and pollers behave like pyzmq's."""
+
+    def socket(self, kind: int) -> object:
+        """Return a new socket of one of ZeroMQ's kinds."""
+
+    def poller(self) -> object:
+        """Return a new poller for such sockets."""
+
+    def term(self) -> None:
+        """End a process's use of the bus."""
+
+
+class Network(Protocol):
+    """A replacement for TCP."""
+
+    def socket(self, family: int) -> Socket:
+        """Return a new socket that can connect to a peer port."""
+
+
+class FileSystem(Protocol):
+    """A replacement for all file operations, SQLite's included."""
+
+    def files(self) -> object:
+        """Return the `Files` (storage/fs/files.py) for the Raft log and snapshots."""
+
+    def vfs(self) -> str:
+        """Return the name of a registered SQLite VFS."""
+
+
 class Environment:
     """The real form of the environment. Other forms override its attributes."""
 
@@ -73,15 +105,15 @@ class Environment:
     time: Callable[[], float] = staticmethod(time.time)
 
     # Higher layers own the real forms of these parts, and use them while the attribute is None.
-    bus: Any = None
+    bus: Bus | None = None
     """Replaces the ZeroMQ context, which carries mailboxes and the links between transports."""
-    network: Any = None
+    network: Network | None = None
     """Replaces TCP between raft nodes (transport/peers/tcp/dialer.py)."""
-    disk: Any = None
+    disk: FileSystem | None = None
     """Replaces the file operations and SQLite's VFS (storage/fs/factory.py)."""
-    new_event_loop: Any = None
+    new_event_loop: Callable[[], AbstractEventLoop] | None = None
     """Replaces uvloop (actors/runtime/loop_actor.py)."""
-    start_helper: Any = None
+    start_helper: Callable[[str, Sequence[object], int | IO[bytes]], object] | None = None
     """Replaces child processes (actors/runtime/helper_process.py)."""
 
     def boot_id(self) -> str:

@@ -25,6 +25,9 @@ FOREIGN = {
     "reuse-values", "set",
 }  # fmt: skip
 """Options of etcdctl, pip, docker, helm, kubectl and systemctl that the pages use."""
+SUFFIXES = "py|md|yaml|toml|cfg|sh|proto"
+NOT_OURS = {"certificates.sh", "member/replaced-INDEX"}
+"""Files that the reader, or a member, writes."""
 
 
 def by_name(path: Path) -> str:
@@ -54,11 +57,38 @@ def test_links_lead_somewhere(path: Path) -> None:
 
 @pytest.mark.parametrize("path", PAGES, ids=by_name)
 def test_files_that_are_named_exist(path: Path) -> None:
-    named = re.findall(r"`((?:[a-z_.]+/)+[\w.]*|[a-z_/]+\.(?:py|md|yaml))`", path.read_text())
-    near = [ROOT, path.parent, ROOT / "actors", *ROOT.glob("actors/*/")]
+    """A path starts at the root or beside the page. Links are checked above."""
+    text = re.sub(r"\[`[^`]*`\]\(", "", path.read_text())
+    named = set(re.findall(rf"`((?:[\w.]+/)+[\w.-]*|[\w-]+\.(?:{SUFFIXES}))`", text))
+    of_actors = ROOT.glob("actors/*/") if path.name == "ARCHITECTURE.md" else ()
+    near = [ROOT, path.parent, *of_actors]
 
     assert [name for name in named if name.startswith("../")] == []  # a clone has nothing beside it
-    assert [name for name in named if not any((folder / name).exists() for folder in near)] == []
+    assert {
+        name for name in named if not any((one / name).exists() for one in near)
+    } - NOT_OURS == set()
+
+
+def test_files_that_comments_name_exist() -> None:
+    """They are named by their whole path within the package, or by the end of it."""
+    files = [
+        name.split("/") for name in map(by_name, (*modules().values(), *ROOT.glob("tests/**/*.py")))
+    ]
+    ends = {"/".join(parts[start:]) for parts in files for start in range(len(parts))}
+    named = {
+        name
+        for path in modules().values()
+        for name in re.findall(r"(?<![\w/*])[\w/]+\.py\b", path.read_text())
+    }
+
+    assert named - ends == set()
+
+
+def test_every_package_among_the_actors_is_listed() -> None:
+    listed = re.findall(r"`([a-z_]+(?:/|\.py))`", (ROOT / "actors/README.md").read_text())
+    found = {re.match(r"actors/([^/]+/?)", name)[1] for name in modules("actors")}
+
+    assert found - set(listed) == {"__init__.py"}
 
 
 @pytest.mark.parametrize("path", PAGES, ids=by_name)

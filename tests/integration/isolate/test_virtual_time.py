@@ -15,6 +15,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.contracts import CONTRACTS
 from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.messages import Apply, LeaseAsk, LeaseKind, LeaseTold, Noise, Propose
+from trouped.actors.runtime.base import handles
 from trouped.actors.wire import WIRE, kind
 from trouped.environment import env
 from trouped.observe.member_view import ObserveError
@@ -141,6 +142,26 @@ def test_a_committed_expiry_deletes_the_leases_keys(isolated_actor, virtual_time
     lessor.store.commit(lessor.expect(Propose))
 
     assert lessor.store.get(b"\xff") is None
+
+
+def test_the_failure_hook_gets_the_error_and_cannot_replace_it(isolated_actor):
+    errors = []
+
+    class Failing(LessorActor):
+        @handles(Noise)
+        def ignore(self, _):
+            raise KeyError("first")
+
+        def on_failure(self, exception_type, exception_value, traceback):
+            errors.append(exception_type)
+            raise ValueError("second")
+
+    lessor = isolated_actor("lessor", actor_class=Failing, virtual_time=True)
+    lessor.send("raft-node", Noise(b""))
+    lessor.wait_exit()
+
+    assert errors == [KeyError]
+    assert "KeyError: 'first'" in lessor.log()
 
 
 def test_a_local_class_needs_virtual_time(isolated_actor):

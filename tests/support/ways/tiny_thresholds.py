@@ -48,7 +48,6 @@ THRESHOLDS: Final = {
     "kv.encoding": "NUMBERS_KEPT",
     "kv.pages": "PAGE_BYTES",
     "kv.response_size": "BODY_BYTES_MAX ENTRY_BYTES_MAX SHORT_BODY_BYTES_MAX",
-    "kv.v2.request": "SMALL_BYTES",
     "kv.v2.rows": "CHILDREN_BYTES_MAX",
     "kv.v2.text": "TEXT_BYTES_MAX _LONG",
     "kv.watch": "SEGMENT_GROUPS_MAX",

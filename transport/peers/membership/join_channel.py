@@ -14,14 +14,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-import zmq
-
 from trouped.environment import env
 from trouped.kv.version import OLDEST_PEER_RELEASE
 from trouped.policy.join.joiner import Joiner
 from trouped.policy.join.protocol import CONTACTS_MAX
 from trouped.policy.join.survey import Survey
 from trouped.transport.local.log import Logger
+from trouped.transport.local.zmq_context import new_context
 from trouped.transport.peers.frame import (
     ASK,
     INTRODUCE,
@@ -43,7 +42,6 @@ from trouped.transport.peers.membership.join_codec import (
 from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
 from trouped.transport.peers.membership.query import NO_MEMBERS, POLL_SECONDS
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.zeromq.connection import Context
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
 
 DELIVERIES_MAX: Final = 2 * CONTACTS_MAX
@@ -66,7 +64,7 @@ class JoinChannel:
         self._sessions: dict[tuple[str, bytes], int] = {}
         self._answered: set[int] = set()  # of those sessions
         self._loop = PollLoop()
-        self._context: Context = env.bus or zmq.Context()
+        self._context = new_context()
         self._tunnel = open_tunnel(self._settings)
         self._sender = OneShotSender(
             self._context, self._loop, settings.timing, settings.keys, self._tunnel, DELIVERIES_MAX

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.transport.local.zmq_context import Context
 from trouped.transport.peers.address import Resolver, split_urls
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import (
     Connection,
-    Context,
     Poll,
     next_target,
     targets_of,

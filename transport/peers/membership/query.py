@@ -25,11 +25,10 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
-import zmq
-
 from trouped.base.records import frozen
 from trouped.environment import Thread, env
 from trouped.transport.local.log import Logger
+from trouped.transport.local.zmq_context import new_context
 from trouped.transport.peers.address import (
     endpoint,
     is_numeric,
@@ -54,7 +53,7 @@ from trouped.transport.peers.membership.announce import (
 )
 from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.zeromq.connection import Connection, Context, Poll, Target
+from trouped.transport.peers.zeromq.connection import Connection, Poll, Target
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
 
 POLL_SECONDS: Final = 0.02
@@ -148,7 +147,7 @@ class MemberQuery:
         self._answers: list[MemberListReply] = []
         self._announced: dict[int, MemberListReply] = {}
         self._first_answer = self._first_announcement = 0.0
-        self._context: Context = env.bus or zmq.Context()
+        self._context = new_context()
         timing, keys = settings.timing, settings.keys
         self._log = log
         self._tunnel = open_tunnel(settings)

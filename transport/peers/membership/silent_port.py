@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import socket
 from contextlib import closing, suppress
-from typing import Final
+from typing import Any, Final
 
 from trouped.environment import env
 from trouped.transport.peers.address import split_urls
 
 WAIT_SECONDS: Final = 2.0
 _REQUEST: Final = b"GET /version HTTP/1.0\r\n\r\n"
+Address = tuple[Any, ...] | str
 
 
 def is_silent(url: str) -> bool:
@@ -26,14 +27,14 @@ def is_silent(url: str) -> bool:
     return False
 
 
-def _addresses(host: str, port: int) -> list[tuple[int, object]]:
+def _addresses(host: str, port: int) -> list[tuple[int, Address]]:
     if "/" in host:
         return [(socket.AF_UNIX, host)]
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return [(family, address) for family, *_, address in found]
 
 
-def _stays_silent(family: int, address: object) -> bool:
+def _stays_silent(family: int, address: Address) -> bool:
     with suppress(OSError), closing((env.network or socket).socket(family)) as connection:
         connection.settimeout(WAIT_SECONDS)
         connection.connect(address)

@@ -115,12 +115,11 @@ class Handshakes:
         found: list[Inbound] = []
         for _ in range(INBOUND_HANDSHAKES_MAX):  # bounded, so that a flood cannot starve the actor
             try:
-                tls_flag, descriptors, _, _ = socket.recv_fds(
-                    self._inbox, 1, 1, socket.MSG_CMSG_CLOEXEC
-                )
+                tls_flag, descriptors, _, _ = socket.recv_fds(self._inbox, 1, 1)
             except BlockingIOError:
                 break
             for descriptor in descriptors:
+                os.set_inheritable(descriptor, False)  # recv_fds drops MSG_CMSG_CLOEXEC
                 accepted = socket.socket(fileno=descriptor)
                 if not _read_greeting(accepted):
                     accepted.close()

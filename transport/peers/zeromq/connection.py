@@ -26,7 +26,7 @@ from __future__ import annotations
 import errno
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol
 from urllib.parse import urlsplit
 
 import zmq
@@ -34,6 +34,7 @@ import zmq
 from trouped.base.records import frozen
 from trouped.environment import env
 from trouped.policy.link_estimate import LinkEstimate
+from trouped.transport.local.zmq_context import Context
 from trouped.transport.peers.address import endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Channel
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
     from trouped.transport.peers.zeromq.tunnel_outbound import TunnelRoute
 
-Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
 LASTING_SECONDS: Final = 10.0
 HANDSHAKE_SLACK_MAX: Final = 4

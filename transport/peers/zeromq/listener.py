@@ -20,12 +20,13 @@ from trouped.base.log_limit import LogLimit
 from trouped.base.records import frozen
 from trouped.transport.local.log import Logger
 from trouped.transport.local.streams import has_more
+from trouped.transport.local.zmq_context import Context
 from trouped.transport.peers.address import adopt, bind
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.reject_log import INBOUND_REJECTED
 from trouped.transport.peers.tcp.port_mux import PortMux
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.connection import DISCONNECT_ERRNOS, Context, Poll, next_event
+from trouped.transport.peers.zeromq.connection import DISCONNECT_ERRNOS, Poll, next_event
 from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError, ZapHandler
 
 if TYPE_CHECKING:

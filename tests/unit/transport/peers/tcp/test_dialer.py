@@ -21,7 +21,7 @@ from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.reject_log import PEER_REFUSED
-from trouped.transport.peers.tcp.connection import PeerAddress
+from trouped.transport.peers.tcp.connection import PeerAddress, hand_over
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
 from trouped.transport.peers.timing import Timing
 
@@ -97,3 +97,15 @@ def test_bad_certificate_of_a_dialled_peer_is_logged_once(
     (line,) = map(json.loads, (tmp_path / "log").read_text().splitlines())
     assert (line["msg"], line["remote-addr"]) == (PEER_REFUSED, f"127.0.0.1:{peer_address.port}")
     assert cause in line["error"]
+
+
+def test_child_processes_do_not_inherit_a_connection_that_was_handed_over(tmp_path: Path) -> None:
+    handshakes = Handshakes((0xC1, 1), tmp_path, Timing(), no_tls)
+    ours, theirs = socket.socketpair()
+    with theirs:
+        theirs.sendall(GREETING)
+        hand_over(ours, tmp_path, is_secure=False)
+        (inbound,) = handshakes.take_inbound()
+
+    with inbound.socket:
+        assert not inbound.socket.get_inheritable()
