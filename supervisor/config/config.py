@@ -17,7 +17,7 @@ Entries = tuple[tuple[str, dict[str, object]], ...]
 """Log entries, each as (message, fields)."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Config(Settings[Url]):
     """A member's settings as the supervisor sees them, with the messages from reading them."""
 

@@ -10,7 +10,7 @@ from trouped.base.records import field_names
 from trouped.base.settings import Settings
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class ActorConfig(Settings[str]):
     """A member's settings as actors see them.
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, fields
-from typing import Any, TypeVar, dataclass_transform
+from operator import attrgetter
+from typing import Any, TypeVar, cast, dataclass_transform
 
 C = TypeVar("C")
 
@@ -12,10 +13,23 @@ C = TypeVar("C")
 def frozen(cls: type[C]) -> type[C]:
     """Make a class an immutable, hashable dataclass with slots.
 
-    Only type checkers enforce the immutability. `frozen=True` would double the time to define the
-    class at every start, and triple the time to create each message.
+    A member defines 200 of these at each start, and `dataclass` compiles every method that it
+    adds. It therefore adds only `__init__`, which halves that time. Only type checkers enforce the
+    immutability, because `frozen=True` would triple the time to create each message.
     """
-    return dataclass(slots=True, unsafe_hash=True)(cls)
+    made: Any = dataclass(slots=True, eq=False, repr=False)(cls)
+    names = field_names(made)
+    values = attrgetter(*names) if names else type
+
+    def equals(self: C, other: object) -> bool:
+        return values(self) == values(other) if type(other) is made else NotImplemented
+
+    def show(self: C) -> str:
+        return f"{made.__qualname__}({', '.join(f'{n}={getattr(self, n)!r}' for n in names)})"
+
+    made.__eq__, made.__hash__ = equals, lambda self: hash(values(self))
+    made.__repr__ = vars(made).get("__repr__", show)
+    return cast(type[C], made)
 
 
 def field_names(cls: type[Any]) -> tuple[str, ...]:
