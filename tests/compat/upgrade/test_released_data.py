@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.compat.upgrade.releases import COMMITS, WITH_BACKUP, samples, unavailable
+from tests.compat.upgrade.releases import COMMITS, LATEST, WITH_BACKUP, samples, unavailable
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.member.v2_client import V2Client
@@ -125,8 +125,15 @@ def are_ports_free(found: list[Copy]) -> bool:
     return True
 
 
-@pytest.mark.parametrize("kind", ["single", "cluster"])
-@pytest.mark.parametrize("version", COMMITS)
+@pytest.mark.parametrize(
+    ("version", "kind"),
+    [
+        *((version, "single") for version in COMMITS),
+        *(pytest.param(version, "cluster", marks=pytest.mark.slow) for version in [*COMMITS][1:-1]),
+        ("0.1", "cluster"),
+        (LATEST, "cluster"),
+    ],
+)
 def test_released_data_opens_with_all_its_content(version: str, kind: str, tmp_path: Path) -> None:
     found, recorded = members(version, kind, tmp_path)
     eventually(lambda: are_ports_free(found), "the recorded ports are free", 180.0)

@@ -77,7 +77,7 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
         )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         if not cluster.is_trouped:

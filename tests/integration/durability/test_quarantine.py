@@ -90,7 +90,7 @@ def test_the_only_member_neither_moves_its_data_nor_founds_a_cluster(tmp_path: P
         assert path.exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_report_of_damage_that_is_not_confirmed_costs_only_a_restart(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:
         (member,) = cluster.members

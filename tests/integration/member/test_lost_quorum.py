@@ -111,6 +111,7 @@ def lose_two_of_three(operator: Operator) -> None:
         assert [kv.value for kv in kept.kvs] == [b"1"]
 
 
+@pytest.mark.slow
 def test_the_survivor_forms_a_new_cluster_and_grows_again(operator: Operator) -> None:
     lose_two_of_three(operator)
     operator.stop_member("m1", signal.SIGTERM)

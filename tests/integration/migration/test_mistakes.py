@@ -65,6 +65,7 @@ def test_source_that_has_lost_its_data_ends_the_migration_for_all_clients(tmp_pa
         assert ENDED in target.follow("promote").stderr
 
 
+@pytest.mark.slow
 def test_operator_learns_why_the_migration_is_broken_and_no_old_password_works(tmp_path):
     source = etcd_cluster(tmp_path, flags=[CHEAP_HASHES])
     with source, with_users(tmp_path, source) as target:

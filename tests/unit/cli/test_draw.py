@@ -84,7 +84,7 @@ def test_output_matches_the_golden_file(rewrite: bool) -> None:
     datadriven.run(GOLDEN, drawn, rewrite=rewrite)
 
 
-@pytest.mark.parametrize("step", [9, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("step", [9, pytest.param(1, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("name", DRAWINGS)
 def test_nothing_is_truncated_from_80_columns_on(name: str, step: int) -> None:
     for width in range(80, 221, step):

@@ -16,7 +16,7 @@ if sys.argv[1] == "python":
     sys.modules["google._upb._message"] = None
 from trouped.etcdpb import kv_pb2, rpc_pb2
 found = rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=b"a")])
-print("google.protobuf.internal.python_message" in sys.modules)
+print(type(type(found)).__module__.endswith("python_message"))
 print(found.SerializeToString(), rpc_pb2.NOSPACE, rpc_pb2.AlarmType.Name(1))
 print(rpc_pb2.RangeRequest.DESCEND, rpc_pb2.DESCRIPTOR.GetOptions().ListFields())
 """

@@ -100,7 +100,7 @@ OVER_ALL_KEYS = {
     [
         pytest.param(100, b"", LARGE, id="large values"),
         pytest.param(100, LARGE, b"v", id="large keys", marks=pytest.mark.long),
-        pytest.param(20_000, b"", b"v", id="many keys", marks=pytest.mark.long),
+        pytest.param(20_000, b"", b"v", id="many keys", marks=pytest.mark.slow),
     ],
 )
 def test_request_over_all_keys(

@@ -59,7 +59,7 @@ def any_request(chance: random.Random) -> Any:
     return chance.choice((put, put, put, *others))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_results_do_not_depend_on_batching(kind: str, tmp_path: Path) -> None:
     alone, together = (with_users(kind, tmp_path / name) for name in ("alone", "together"))
