@@ -27,7 +27,7 @@ from tests.sim.scenarios.catalog import SCENARIOS
 from tests.support.ways.tiny_thresholds import shrink, shrunk_code
 
 SEED_SECONDS_MAX = 900
-"""Real time after which a seed counts as hanging."""
+"""The CPU time after which a seed counts as hanging. A seed of low priority may wait for longer."""
 MEMORY = "/dev/shm"
 ENTERED: set[str] = set()
 
@@ -50,7 +50,8 @@ def main(mode: str, is_tiny: bool) -> None:
             path = Path(folder, "report")
             if not (pid := os.fork()):
                 try:
-                    signal.alarm(SEED_SECONDS_MAX)
+                    signal.setitimer(signal.ITIMER_PROF, SEED_SECONDS_MAX)
+                    signal.alarm(4 * SEED_SECONDS_MAX)
                     path.write_text(json.dumps(_run(scenario, seed, mutant, Path(folder), mode)))
                     sys.stdout.flush()
                     os._exit(0)

@@ -310,9 +310,8 @@ class Peers:
         if self._tunnel is None or not self._announcement:
             return
         links = [link for member_id, link in self.links.items() if member_id in self._listed]
-        self._accepts_http_peers = accepts = self._accepts_http_peers and lists_plaintext_peer(
-            links
-        )
+        accepts = self._accepts_http_peers and lists_plaintext_peer(links)
+        self._accepts_http_peers = accepts
         self._tunnel.inbound.accepts_plaintext = accepts and reaches_plaintext_peer(links)
 
     # ---- sending ----

@@ -6,10 +6,10 @@ import pytest
 
 from tests.compat.upgrade.releases import COMMITS, PEERS
 from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags
-from tests.support.cluster import Cluster
 from tests.support.cluster_faults.managed import exit_code, listed, wipe
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.version import OLDEST_PEER_RELEASE, TOO_OLD
+from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
