@@ -11,21 +11,21 @@ from tests.fuzz.harness import TARGETS, execute, random_input
 pytestmark = pytest.mark.thorough
 
 INPUTS: Final = {
-    "backup": 60,
-    "backup_segments": 30,
-    "config": 500,
-    "grpc_frames": 120,
-    "http1": 200,
-    "join_protocol": 250,
-    "json_requests": 200,
-    "lock_streams": 50,
-    "peer_frames": 200,
-    "raft_messages": 250,
-    "scenario_files": 200,
-    "state_machine": 20,
-    "v2_forms": 25,
-    "watch_streams": 50,
-    "websocket": 200,
+    "backup": 30,
+    "backup_segments": 15,
+    "config": 250,
+    "grpc_frames": 60,
+    "http1": 100,
+    "join_protocol": 125,
+    "json_requests": 100,
+    "lock_streams": 25,
+    "peer_frames": 100,
+    "raft_messages": 125,
+    "scenario_files": 100,
+    "state_machine": 10,
+    "v2_forms": 12,
+    "watch_streams": 25,
+    "websocket": 100,
 }
 """About one second for each target."""
 

@@ -75,6 +75,7 @@ def options_in(text):
     return found - {"-h", "--help"}
 
 
+@pytest.mark.slow
 def test_flags_of_members_proxies_and_the_demo(released, version):
     text = output(released(version), "--help")
     names = {option.lstrip("-") for option in options_in(text)}
@@ -201,6 +202,7 @@ def present(tmp_path_factory):
         yield cluster
 
 
+@pytest.mark.slow
 def test_routes_and_metrics(released, version, present, tmp_path):
     with of_release(with_features(tmp_path, version), released(version)) as old:
         leader = old.leader()

@@ -14,6 +14,7 @@ from tests.support.lease.leases import grant, left
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.slow
 def test_a_stalled_leader_is_replaced_and_leases_expire(tmp_path: Path, figure: Figure) -> None:
     """Without the watchdog, a frozen actor stays frozen, like one that waits for a hung disk."""
     with Cluster(tmp_path, flags=[*FAST, "--stuck-detection=false", "--gateways=1"]) as cluster:

@@ -76,7 +76,7 @@ def test_a_damaged_member_replaces_itself_and_keeps_its_old_data(tmp_path: Path)
         assert (member.data_dir / "member" / "set-aside-1" / "db" / path.name).exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_only_member_neither_moves_its_data_nor_founds_a_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (member,) = cluster.members

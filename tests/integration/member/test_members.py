@@ -207,7 +207,7 @@ def test_a_misconfigured_member_is_refused_and_joins_once_corrected(
         assert "no peer" not in new.log + first.log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_that_lost_its_data_does_not_bootstrap_again(tmp_path: Path) -> None:
     """Neither a joined member that kept only its join information, nor an initial member.
 

@@ -43,6 +43,7 @@ def applied_entries(source):
     return families(scrape(source.members[0]))["etcd_server_proposals_applied_total"].values["{}"]
 
 
+@pytest.mark.slow
 def test_source_that_has_lost_its_data_ends_the_migration_for_all_clients(tmp_path):
     with etcd_cluster(tmp_path) as source, Target(tmp_path, source) as target:
         (old,), (member,) = source.members, target.members
