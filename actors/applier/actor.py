@@ -324,7 +324,9 @@ class Applier(Actor):
 
     def _apply_entry_with_failpoint(self, index: int, term: int, data: bytes) -> Outcome:
         failpoints.hit("beforeApplyOneEntryNormal")
-        return self._machine.apply(index, term, data)
+        session, first_id, results = self._machine.apply(index, term, data)
+        self.debugger.note_applied(data, results)
+        return session, first_id, results
 
     def _commit_with_failpoints(self) -> None:
         failpoints.hit("beforeCommit")

@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from trouped.actors.messages import Applied, ReadIndex, ReadStates
-from trouped.actors.runtime.decoding import entries, heading, relayed, type_name
+from trouped.actors.runtime.decoding import entries, relayed, type_name
+from trouped.actors.runtime.summaries import heading
 from trouped.actors.runtime.tap import Listener, Seen, Taps
 from trouped.environment import env
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat

@@ -11,19 +11,20 @@ because an event loop writes to its sockets only at the end of an iteration.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
 from trouped.actors.runtime.batching import LAZY_SECONDS
-from trouped.actors.runtime.decoding import outline
 from trouped.actors.runtime.instrumentation import SUSPENSION_TAG, Observer
 from trouped.actors.runtime.matching import Match
+from trouped.actors.runtime.summaries import ACTIONS_SHOWN, Focus, branches, outline
 from trouped.actors.runtime.tap import Listener, Seen, described
 from trouped.base.detail import Detail
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.kv.store import Result
 from trouped.raft.messages import PeerMessage
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.fault_ledger import Entry
@@ -73,6 +74,7 @@ class _Steps(Listener):
         self.detail = detail
         self.start_by = env.monotonic() + STEP_START_SECONDS
         self.sent: list[Seen] = []
+        self.branches: list[str] = []
         self.done: list[dict[str, Any]] = []
         self.answer: dict[str, Any] | None = None
 
@@ -121,7 +123,7 @@ class Debugger:
         self._breakpoints: dict[Entry, tuple[Match, int]] = {}
         self._suspensions: dict[Entry, bool] = {}  # whether each ends when the actor is resumed
         self._is_waiting = False  # or a Suspend is on its way
-        self._focus = b""
+        self._focus: Focus | None = None
         self._requests: deque[_Steps] = deque()
         self._results: dict[int, _Steps] = {}
         self._stepping: _Steps | None = None
@@ -200,7 +202,8 @@ class Debugger:
         age_ms = one.sent_ns and round((env.monotonic_ns() - one.sent_ns) / 1e6, 3)
         return {
             "sender": one.sender,
-            **outline(one.body, detail, self._focus if one.has_stopped else b""),
+            **outline(one.body, detail, self._focus if one.has_stopped else None),
+            "stopped": one.has_stopped,
             "sequence": one.sequence,
             "items": one.items,
             "bytes": one.size,
@@ -250,7 +253,7 @@ class Debugger:
                 self._breakpoints.pop(entry, None)
             elif match.matches(one.sender, one.body):
                 entry.hit()
-                one.has_stopped, self._focus = True, match.prefix
+                one.has_stopped, self._focus = True, match.focus(one.body) if match.prefix else None
                 self.suspend(entry, is_last=entry.hits >= count)
 
     def _schedule(self) -> None:
@@ -317,6 +320,11 @@ class Debugger:
         env.sleep(LAZY_SECONDS)  # the actor may have put off some work, to form a larger batch
         self._actor.flush_now()
 
+    def note_applied(self, data: bytes, results: Sequence[Result | None]) -> None:
+        """Let a step of the applier show the branches that an entry's transactions have taken."""
+        if (steps := self._stepping) is not None and results:
+            steps.branches += branches(data, results, steps.detail)
+
     def _next_message(self) -> Input | None:
         while True:
             self._read_input()
@@ -329,13 +337,17 @@ class Debugger:
     def _close_step(self, steps: _Steps) -> None:
         """Add its outcome to the last step."""
         sent, steps.sent = steps.sent, []
+        taken, steps.branches = steps.branches, []
+        if len(taken) > ACTIONS_SHOWN + 1:
+            taken[ACTIONS_SHOWN:] = [f"and {len(taken) - ACTIONS_SHOWN} more transactions"]
         if steps.done:
             shown = [
                 {"receiver": seen.peer} | outline(seen.body, steps.detail, self._focus)
                 for seen in sent[:SENT_SHOWN]
             ]
             left_out = len(sent) - len(shown)
-            steps.done[-1] |= {"sent": shown, "left_out": left_out, "after": self._actor.stats()}
+            steps.done[-1] |= {"sent": shown, "left_out": left_out, "branches": taken}
+            steps.done[-1]["after"] = self._actor.stats()
 
     def _finish_steps(self) -> None:
         steps, self._stepping = self._stepping, None

@@ -1,34 +1,47 @@
-"""Finds the requests and Raft messages inside an actor's input, and describes it in one line.
+"""Finds the requests and Raft messages inside an actor's input.
 
-Only requests about keys are opened. All others are just named, so passwords and tokens stay hidden.
+Only requests about keys and leases are opened. All others are just named, so passwords and tokens
+stay hidden.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice
 from typing import Any, Final, NamedTuple
 
+import msgpack
 from google.protobuf.message import DecodeError
 
 from trouped.actors import messages
 from trouped.actors.peering.codec import PeerMessageError, decode_peer
 from trouped.base.detail import Detail
 from trouped.base.key_names import key_text
-from trouped.base.records import field_names, frozen
+from trouped.base.records import frozen
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, decode_batch
+from trouped.kv.lease_ops import LeaseEvent
 from trouped.kv.store import HistoryRow
 from trouped.net.grpc.rpcs import BY_OP, Keys, Rpc
-from trouped.raft.messages import MsgApp, MsgProp
+from trouped.raft.messages import MsgApp, MsgProp, MsgSnap
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.peers.lanes import Lane
 
-ACTIONS_SHOWN: Final = 8
 _VERBS: Final = {pb.PutRequest: "put", pb.RangeRequest: "get", pb.DeleteRangeRequest: "del"}
-_NOT_SHOWN: Final = ("to", "from_", "session", "operations", "auth", "committed", "first_index")
-"""Numbers that say little to a reader, or that a view shows elsewhere."""
+_OPERANDS: Final = {
+    pb.Compare.VERSION: "version",
+    pb.Compare.CREATE: "create_revision",
+    pb.Compare.MOD: "mod_revision",
+    pb.Compare.VALUE: "value",
+    pb.Compare.LEASE: "lease",
+}
+_RELATIONS: Final = {
+    pb.Compare.EQUAL: "=",
+    pb.Compare.NOT_EQUAL: "!=",
+    pb.Compare.GREATER: ">",
+    pb.Compare.LESS: "<",
+}
+_LEASE_EVENTS: Final = {event.value: event.name.lower() for event in LeaseEvent}
 
 
 @frozen
@@ -40,12 +53,19 @@ class ClientCall:
 
 
 class Action(NamedTuple):
-    """What a request does with one key or range, or a request that names no key."""
+    """What a request does with one key, range or lease, or a request that names none."""
 
     verb: str
     key: bytes | None = None
     range_end: bytes = b""
     value: bytes | None = None
+    lease: int = 0
+    compare: pb.Compare | None = None
+
+    @property
+    def ends_lease(self) -> bool:
+        """Whether it deletes the keys of its lease."""
+        return self.verb in ("lease_revoke", "lease_expire")
 
     def concerns(self, prefix: bytes) -> bool:
         """Return whether any of its keys starts with `prefix`."""
@@ -56,14 +76,36 @@ class Action(NamedTuple):
 
     def text(self, detail: Detail) -> str:
         """Describe it, as in `put /config/a`."""
-        if self.key is None or detail < Detail.KEYS:
+        if detail < Detail.KEYS:  # a lease's ID is enough to revoke it
             return self.verb
-        text = f"{self.verb} {key_text(self.key)}"
-        if self.range_end:
-            text += f" to {key_text(self.range_end)}"
+        if self.key is None:
+            return f"{self.verb} {self.lease:x}" if self.lease else self.verb
+        keys = key_text(self.key) + (f" to {key_text(self.range_end)}" if self.range_end else "")
+        if self.ends_lease:
+            return f"{self.verb} {self.lease:x} (key {keys})"
+        if self.compare is not None:
+            return f"{self.verb} {_condition(self.compare, keys, detail)}"
+        text = f"{self.verb} {keys}"
         if self.value is not None and detail >= Detail.VALUES:
             text += f" = {key_text(self.value)}"
-        return text
+        return f"{text} (lease {self.lease:x})" if self.lease else text
+
+
+def _condition(compare: pb.Compare, keys: str, detail: Detail) -> str:
+    """Write a comparison in the manner of `etcdctl txn`: `mod(/a) = 5`."""
+    field, relation = _OPERANDS.get(compare.target), _RELATIONS.get(compare.result)
+    if field is None or relation is None:
+        return keys
+    if field == "value":
+        operand = key_text(compare.value) if detail >= Detail.VALUES else "<hidden>"
+    else:
+        operand = format(getattr(compare, field), "x" if field == "lease" else "d")
+    return f"{field.removesuffix('_revision')}({keys}) {relation} {operand}"
+
+
+def comparison(compare: pb.Compare) -> Action:
+    """Return the action for one comparison of a transaction."""
+    return Action("if", compare.key, compare.range_end, compare=compare)
 
 
 def overlaps(prefix: bytes, begin: bytes, end: bytes | None) -> bool:
@@ -83,11 +125,30 @@ def relayed(body: object) -> Iterator[tuple[int, int, Any]]:
         return
     members = body.to if isinstance(body, messages.PeerMessages) else body.senders
     for member, lane, payload in zip(members, body.lanes, body.payloads, strict=False):
-        message = None
-        if lane in (Lane.CONTROL, Lane.APPEND):
-            with suppress(PeerMessageError):  # the raft node logs it
-                message = decode_peer(payload)
-        yield member, lane, message
+        is_raft = lane in (Lane.CONTROL, Lane.APPEND)
+        yield member, lane, _raft_message(payload) if is_raft else None
+
+
+def _raft_message(payload: bytes) -> Any:
+    with suppress(PeerMessageError):  # its receiver logs it
+        return decode_peer(payload)
+    return None
+
+
+def offered_snapshot(payload: bytes) -> Any:
+    """Return the MsgSnap in a snapshotter's Offer (snapshotter/peer_messages.py), or None."""
+    with suppress(ValueError, TypeError, msgpack.UnpackException):  # the snapshotter logs it
+        match msgpack.unpackb(payload):
+            case [1, _, _, _, bytes() as message, *_]:
+                return _raft_message(message)
+    return None
+
+
+def snapshot_index(body: object) -> int:
+    """Return the index of the snapshot in a MsgSnap, or in a message that wraps one, or else 0."""
+    if isinstance(body, messages.SendSnapshot | messages.SnapshotReceived):
+        body = _raft_message(body.payload)
+    return body.snapshot.metadata.index if isinstance(body, MsgSnap) else 0
 
 
 def entries(body: object) -> Iterator[Entry]:
@@ -109,6 +170,12 @@ def actions(body: object) -> Iterator[Action]:
     elif isinstance(body, messages.Applied):
         for row in map(HistoryRow._make, body.rows):
             yield Action("put", row.key, b"", row.value) if row.version else Action("del", row.key)
+    elif isinstance(body, messages.LeaseFacts):
+        for event, lease in zip(body.events, body.leases, strict=False):
+            yield Action(_LEASE_EVENTS.get(event, "lease"), lease=lease)
+    elif isinstance(body, messages.LeaseAsk):
+        for kind, lease in zip(body.kinds, body.leases, strict=False):
+            yield Action("renew" if kind == messages.LeaseKind.RENEW else "ttl", lease=lease)
     for entry in entries(body):
         if entry.type != EntryType.NORMAL:
             yield Action("change_members")
@@ -122,8 +189,15 @@ def _of_batch(data: bytes) -> Iterator[Action]:
     try:
         batch = decode_batch(data)
         for op, request in zip(map(Op, batch.ops), batch.requests, strict=True):
-            if op in (Op.PUT, Op.DELETE_RANGE, Op.TXN):
+            if op in (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE):
                 yield from _of_rpc(BY_OP[op], request)
+            elif op == Op.LEASE_EXPIRE:
+                _, lease, *_ = msgpack.unpackb(request)
+                yield Action("lease_expire", lease=_lease_id(lease))
+            elif op == Op.LEASE_CHECKPOINT:
+                _, checkpoints, *_ = msgpack.unpackb(request)
+                for lease, *_ in checkpoints:
+                    yield Action("lease_checkpoint", lease=_lease_id(lease))
             elif op == Op.V2:
                 from trouped.kv.v2.request import decode_request  # most members never need it
 
@@ -136,19 +210,27 @@ def _of_batch(data: bytes) -> Iterator[Action]:
         yield Action("malformed entry")
 
 
+def _lease_id(value: object) -> int:
+    if not isinstance(value, int) or not -(1 << 63) <= value < 1 << 63:
+        raise ValueError("not a lease ID")
+    return value
+
+
 def _of_rpc(rpc: Rpc, data: bytes) -> Iterator[Action]:
-    if rpc.keys not in (None, Keys.LEASE):
-        try:
+    try:
+        if rpc.keys is Keys.LEASE or rpc.op == Op.LEASE_GRANT:
+            verb = rpc.op.name.lower() if rpc.op else "lease"
+            yield Action(verb, lease=rpc.signature.request.FromString(data).ID)
+        elif rpc.keys is not None:
             yield from request_actions(rpc.signature.request.FromString(data))
-        except DecodeError:
-            yield Action(f"malformed {rpc.method}")
+    except DecodeError:
+        yield Action(f"malformed {rpc.method}")
 
 
 def request_actions(request: Any) -> Iterator[Action]:
     """Yield an action for each key or range that a parsed request names."""
     if isinstance(request, pb.TxnRequest):
-        for compare in request.compare:
-            yield Action("if", compare.key, compare.range_end)
+        yield from map(comparison, request.compare)
         for branch, ops in (("then", request.success), ("else", request.failure)):
             for op in ops:
                 if kind := op.WhichOneof("request"):
@@ -163,54 +245,5 @@ def request_actions(request: Any) -> Iterator[Action]:
         yield Action("keys", request.name + b"/", request.name + b"0")
     else:
         more = getattr(request, "range_end", b""), getattr(request, "value", None)
-        yield Action(_VERBS.get(type(request), "key"), request.key, *more)
-
-
-def heading(body: Any) -> str:
-    """Return a message's type, the indexes of its entries, and its other numbers."""
-    text = type_name(body)
-    if indexes := [entry.index for entry in entries(body) if entry.index]:
-        text += f" {indexes[0]}" + (f"-{indexes[-1]}" if len(indexes) > 1 else "")
-    hidden = (*_NOT_SHOWN, "index", "log_term") if indexes else _NOT_SHOWN
-    fields = ((name, getattr(body, name)) for name in field_names(type(body)) if name not in hidden)
-    numbers = [_number(name, value) for name, value in fields if isinstance(value, int) and value]
-    return f"{text} ({', '.join(numbers)})" if numbers else text
-
-
-def _number(name: str, value: int) -> str:
-    if value is True:
-        return name
-    return f"{name} {value:x}" if name == "leader" else f"{name} {value}"
-
-
-def summary(body: Any, detail: Detail, focus: bytes = b"") -> str:
-    """Describe a message, as in `Apply 41: put /config/a`.
-
-    If it has too many actions to show, those that concern the prefix `focus` are preferred.
-    """
-    if payloads := list(islice(relayed(body), ACTIONS_SHOWN + 1)):
-        texts = [
-            summary(message, detail, focus) if message else f"{Lane(lane).name.lower()} traffic"
-            for _, lane, message in payloads
-        ]
-        return f"{type_name(body)}: {_listed(texts, '; ')}"
-    shown = list(islice(actions(body), ACTIONS_SHOWN + 1))
-    if focus and len(shown) > ACTIONS_SHOWN:
-        chosen = list(islice((one for one in actions(body) if one.concerns(focus)), ACTIONS_SHOWN))
-        shown = [*chosen, Action("and more")] if chosen else shown
-    texts = [action.text(detail) for action in shown]
-    return f"{heading(body)}: {_listed(texts, ', ')}" if texts else heading(body)
-
-
-def _listed(texts: list[str], separator: str) -> str:
-    is_cut = len(texts) > ACTIONS_SHOWN
-    return separator.join([*texts[:ACTIONS_SHOWN], "and more"] if is_cut else texts)
-
-
-def outline(body: Any, detail: Detail, focus: bytes = b"") -> dict[str, Any]:
-    """Return a message's `type` and `summary`, and the `members` for which it is relayed."""
-    found: dict[str, Any] = {"type": type_name(body), "summary": summary(body, detail, focus)}
-    if isinstance(body, messages.PeerReceived | messages.PeerMessages):
-        members = body.to if isinstance(body, messages.PeerMessages) else body.senders
-        found["members"] = [f"{member:x}" for member in dict.fromkeys(members)]
-    return found
+        verb = _VERBS.get(type(request), "key")
+        yield Action(verb, request.key, *more, lease=getattr(request, "lease", 0))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.runtime.decoding import outline, summary
+from trouped.actors.runtime.summaries import outline, summary
 from trouped.base.detail import Detail
 from trouped.transport.local.address import fatal_messages_file
 

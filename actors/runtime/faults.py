@@ -16,6 +16,7 @@ import mmap
 import os
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 from trouped.actors.contracts import Contract
@@ -36,6 +37,7 @@ from trouped.faults.verbs import (
     SLOW_SECONDS_MAX,
     STEPS_MAX,
 )
+from trouped.transport.local.context import ActorContext
 from trouped.transport.local.edge_faults import VERBS, EdgeFaults, Rule
 from trouped.transport.local.fault_ledger import Entry, Ledger, LedgerError
 from trouped.transport.local.streams import Links
@@ -83,9 +85,9 @@ def number_of(request: Mapping[str, Any], name: str, default: float, most: float
     return number
 
 
-def match_of(request: Mapping[str, Any]) -> Match:
+def match_of(request: Mapping[str, Any], data_dir: Path | None = None) -> Match:
     """Return the messages that a request selects. Raises BadFaultError."""
-    match = Match.of(request)
+    match = Match.of(request, data_dir)
     if match.type and match.type not in TYPES:
         raise BadFaultError(f"no such message: {match.type!r}")
     return match
@@ -113,6 +115,7 @@ class Fault:
 class FaultTarget(Protocol):
     """The parts of an Actor that fault injection needs."""
 
+    context: ActorContext
     links: Links
     observer: Observer
     debugger: Debugger
@@ -217,6 +220,9 @@ class ActorFaults:
 
     # --- fault requests ---------------------------------------------------------------------------
 
+    def _match(self, request: dict[str, Any]) -> Match:
+        return match_of(request, self._actor.context.data_dir)
+
     def _record(
         self, request: dict[str, Any], seconds: float, suffix: str = "", **options: Any
     ) -> Entry:
@@ -236,7 +242,7 @@ class ActorFaults:
         self, request: dict[str, Any], seconds: float, **options: float
     ) -> dict[str, Any]:
         """Add a fault that strikes the matching messages. `options` has the delay of `slow`."""
-        match, entry = match_of(request), self._record(request, seconds, "", **options)
+        match, entry = self._match(request), self._record(request, seconds, "", **options)
         delay, one_in = sum(options.values()) / 1000, SLOW_ONE_IN if "p99_ms" in options else 1
         self._in_handlers.add(
             HandlerFault(request["verb"], entry, match, delay, count_of(request), one_in)
@@ -245,7 +251,7 @@ class ActorFaults:
 
     def _suspend(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         """Suspend the actor now, or set a breakpoint."""
-        match, count = match_of(request), count_of(request)
+        match, count = self._match(request), count_of(request)
         types = sorted(received_types(self._name, self._contract))
         if match.type and match.type not in types:
             raise BadFaultError(f"{self._name} receives no {match.type}, only {', '.join(types)}")
@@ -341,7 +347,7 @@ class ActorFaults:
 
     def _edge(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         links = self._actor.links
-        receiver, match = self._neighbour(request), match_of(request)
+        receiver, match = self._neighbour(request), self._match(request)
         ratio = number_of(request, "ratio", 1.0, 1.0)
         ms = number_of(request, "ms", 100.0, DELAY_SECONDS_MAX * 1000)
         options = {name: request[name] for name in ("ratio", "ms") if request.get(name)}

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 from trouped.actors.contracts import Contract
 from trouped.actors.messages import Noise, PeerMessages, PeerReceived
-from trouped.actors.runtime.decoding import actions, relayed, type_name
+from trouped.actors.runtime.decoding import Action, actions, relayed, type_name
+from trouped.actors.runtime.leased_keys import LeasedKeys
+from trouped.actors.runtime.summaries import Focus
 from trouped.actors.wire import WIRE, kind
-from trouped.base.records import frozen
 from trouped.net.grpc.rpcs import RPCS
 from trouped.raft.messages import PEER_MESSAGES
 from trouped.transport.local.streams import Welcome
@@ -24,24 +27,27 @@ CALL_TYPES: Final = frozenset(rpc.method for rpc in RPCS.values() if rpc.concern
 TYPES: Final = RAFT_TYPES | CALL_TYPES | {cls.__name__ for cls in WIRE.values()}
 
 
-@frozen
+@dataclass(frozen=True)
 class Match:
     """A condition on messages. An empty field matches any message.
 
-    `sender` is an actor, `clients`, or a peer's ID in hexadecimal.
+    `sender` is an actor, `clients`, or a peer's ID in hexadecimal. With `leased`, the prefix also
+    matches the revocation or expiry of a lease that has such a key.
     """
 
     type: str = ""
     sender: str = ""
     prefix: bytes = b""
+    leased: LeasedKeys | None = field(default=None, compare=False)
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> Match:
-        """Read the options `type`, `from` and `prefix` of a fault."""
+    def of(cls, options: Mapping[str, Any], data_dir: Path | None = None) -> Match:
+        """Read the options `type`, `from` and `prefix` of a fault. Leases need `data_dir`."""
         prefix = options.get("prefix") or b""
         if isinstance(prefix, str):
             prefix = prefix.encode(errors="surrogateescape")
-        return cls(options.get("type") or "", options.get("from") or "", prefix)
+        leased = LeasedKeys(data_dir, prefix) if data_dir else None
+        return cls(options.get("type") or "", options.get("from") or "", prefix, leased)
 
     def __bool__(self) -> bool:
         """Whether it excludes any message."""
@@ -67,11 +73,22 @@ class Match:
             for member, lane, message in relayed(body)
         )
 
+    def focus(self, body: object) -> Focus:
+        """Return a function that picks the actions by which a message matches the prefix."""
+        deleted = self.leased.deleted_by(list(actions(body))) if self.leased else {}
+
+        def pick(action: Action) -> Action | None:
+            if action.ends_lease:
+                action = action._replace(key=deleted.get(action.lease))
+            return action if action.concerns(self.prefix) else None
+
+        return pick
+
     def _fits(self, types: tuple[str, ...], senders: tuple[str, ...], body: object) -> bool:
         return (
             self.type in ("", *types)
             and self.sender in ("", *senders)
-            and (not self.prefix or any(one.concerns(self.prefix) for one in actions(body)))
+            and (not self.prefix or any(map(self.focus(body), actions(body))))
         )
 
 

@@ -23,8 +23,9 @@ from typing import Any, Final, NamedTuple, Protocol
 from trouped.actors import messages
 from trouped.actors.json_form import SHOWN, replayable, to_json
 from trouped.actors.peering.codec import LANES
-from trouped.actors.runtime.decoding import outline, relayed, type_name
+from trouped.actors.runtime.decoding import relayed, type_name
 from trouped.actors.runtime.matching import RAFT_TYPES
+from trouped.actors.runtime.summaries import outline
 from trouped.base.detail import Detail
 from trouped.base.records import field_names, frozen
 from trouped.environment import env

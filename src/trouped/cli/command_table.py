@@ -163,18 +163,20 @@ _ACTORS: Final = (
                 flags=(Option("follow", "bool", False, "keep printing; needs a local member"),)),
     _inspection("peek", "ACTOR", "show an actor's current message and mailbox, even if it is stuck",
                 "applier", "member_commands:show_mailbox", local_flags=("values",),
-                flags=(_VALUES,)),
+                flags=(_VALUES, Option("full", "bool", False, "show each message, and raw state"))),
     _inspection(
         "break", "ACTOR", "suspend an actor before its next matching message",
-        "applier --prefix /config/", "member_commands:set_breakpoint", is_destructive=True,
-        details="It needs --enable-faults. Go on with peek, step and fault resume.", flags=(
+        "applier --prefix /config/", "fault_commands:set_breakpoint", is_destructive=True,
+        details="It needs --enable-faults. Go on with peek, step and resume.", flags=(
             *_MATCH, _FAULT_KEY,
             _int("count", usage="stop before this many messages (default 1)"),
             _seconds("for", default=None, usage="when breakpoint and pause expire (default 60)"))),
     _inspection(
         "step", "ACTOR [N]", "let a suspended actor handle its next message, or N of them",
-        "applier", "member_commands:step_actor", local_flags=("values",), is_destructive=True,
+        "applier", "fault_commands:step_actor", local_flags=("values",), is_destructive=True,
         flags=(_VALUES, _FAULT_KEY)),
+    _inspection("resume", "ACTOR", "let a paused actor run on, until its next breakpoint",
+                "applier", "fault_commands:end_faults", flags=(_FAULT_KEY,)),
     _inspection("recorder", "ACTOR", "show an actor's last messages, even if it is dead",
                 "applier --last 20", "member_commands:show_recorder",
                 flags=(_count("last", default=0, usage="show only this many"),)),
@@ -285,10 +287,14 @@ _ADMINISTRATION: Final = (
     Command("version", "", "print the version", "", "help:print_version", FILES),
 )
 
+_ISOLATION: Final = (
+    Option("class", "string", "", "run MODULE:CLASS in the place of trouped's own actor"),
+    Option("keep", "string", "", "keep the data and the log output in this directory"),
+)
 _TESTING: Final = (
     _inspection(
         "fault", "VERB [TARGET]", "inject a fault into client calls, an actor, the disk or a link",
-        "slow applier --ms 50 --for 30s", "member_commands:inject_fault", is_destructive=True,
+        "slow applier --ms 50 --for 30s", "fault_commands:inject_fault", is_destructive=True,
         formats=_JSON, choices=VERBS, details=VERBS_HELP, local_flags=("at-start",), flags=(
             _FAULT_KEY, *_MATCH,
             _seconds("for", default=None, usage="the fault's duration (default 10, at most 3600)"),
@@ -305,6 +311,8 @@ _TESTING: Final = (
             _int("count", usage="affect at most this many; for flood, how many messages to send"),
             _int("bytes", usage="memory for hog (default 256 MiB), or bytes/s for throttle"),
             Option("at-start", "bool", None, "for crash: at every start, until the member stops"))),
+    _inspection("heal", "", "end all faults, breakpoints and pauses of a member",
+                "--data-dir m1.etcd", "fault_commands:end_faults", flags=(_FAULT_KEY,)),
     Command(
         "fault-matrix", "", "measure what clients notice of each fault, in temporary members",
         "--role follower --actor applier --fault kill,suspend", "tools.matrix:run",
@@ -339,16 +347,20 @@ _TESTING: Final = (
             Option("script", "string", "", "run the commands in this file; - is standard input"),
             Option("replay", "string", "", "replay a file of troupectl record, or of tap --json"),
             Option("virtual-time", "bool", False, "use a virtual clock, so that no wait is real"),
-            Option("class", "string", "", "run MODULE:CLASS in the place of trouped's own actor"),
             _seconds("seconds", default=0.0, usage="exit after this time"),
-            Option("keep", "string", "", "keep the data and the log output in this directory"))),
+            *_ISOLATION)),
     _inspection(
-        "record", "ACTOR FILE", "restart a local actor and record it, for isolate --replay",
+        "record", "ACTOR FILE", "restart a local actor and record it, for replay",
         "applier applier.rec --for 10s", "tools.record:run", target=ONLY_LOCAL,
         details="ACTOR is applier, lessor, compactor or raft-node. Protect FILE like a backup.",
         flags=(
             _seconds("for", default=0.0, usage="end after this time (default: at Ctrl-C)"),
             Option("max-bytes", "uint", 256 << 20, "end at this size, before compression"))),
+    _inspection(
+        "replay", "ACTOR FILE", "run an actor on a recording, and compare its outputs",
+        "applier applier.rec", "tools.isolate:replay_recording", target=DATA_DIRECTORY,
+        formats=_JSON, flags=_ISOLATION,
+        details="The output is always JSON. It exits with 1 at the first difference."),
 )
 
 ETCDCTL_DESTRUCTIVE: Final = (
@@ -357,6 +369,10 @@ ETCDCTL_COMMANDS: Final = (
     "alarm", "auth", "elect", "endpoint", "lease", "lock", "member", "options", "role", "user",
     *ETCDCTL_DESTRUCTIVE)
 """The commands for which troupectl runs etcdctl (etcdctl/delegation.py)."""
+EVERYDAY: Final = (
+    "put", "get", "del", "watch", "doctor", "top", "page", "snapshot save",
+    "peek", "break", "step", "resume", "fault", "heal")
+"""What `troupectl` shows without arguments, on one screen."""
 # fmt: on
 
 SECTIONS: Final = {

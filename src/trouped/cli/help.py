@@ -9,7 +9,7 @@ from typing import Final
 from trouped import __version__
 from trouped.cli.command import Arguments, Command
 from trouped.cli.command_line import Parser
-from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, SECTIONS
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, EVERYDAY, SECTIONS
 from trouped.cli.pflag import Option
 
 COLUMNS: Final = 80
@@ -32,6 +32,14 @@ def print_version(_: Arguments) -> None:
 def help_text(parser: Parser) -> str:
     """Return the help for as much of a command's name as the parser has read."""
     return command_help(parser.command) if parser.command else overview(parser.candidates)
+
+
+def everyday() -> str:
+    """List the commands that most users need."""
+    summaries = {one.name: one.summary for one in COMMANDS}
+    lines = [_entry(name, summaries[name], 17) for name in EVERYDAY]
+    more = "troupectl --help lists all commands, and COMMAND --help shows a command's flags."
+    return "\n".join(["usage: troupectl COMMAND [flags]", "", *lines, "", more])
 
 
 def overview(commands: Sequence[Command]) -> str:

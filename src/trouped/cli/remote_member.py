@@ -18,8 +18,8 @@ FAULT_SECONDS: Final = 40.0
 """The default time limit of a fault. `heal` may wait for several actors that are stuck."""
 
 
-def inject(client: DebugClient, key: str, fault: Mapping[str, Any], seconds: float) -> Any:
-    """Post a fault once, and return the response. Raises CommandError."""
+def checked_key(client: DebugClient, key: str) -> str:
+    """Return the fault key for the client's only endpoint. Raises CommandError."""
     endpoint, *others = client.endpoints
     if others:
         raise UsageError("a fault goes to one member; name only that one with --endpoints")
@@ -30,6 +30,12 @@ def inject(client: DebugClient, key: str, fault: Mapping[str, Any], seconds: flo
         )
         error.add_note("With --enable-faults, `troupectl page --local` there prints #key=KEY.")
         raise error
+    return key
+
+
+def inject(client: DebugClient, key: str, fault: Mapping[str, Any], seconds: float) -> Any:
+    """Post a fault once, and return the response. Raises CommandError."""
+    (endpoint,) = client.endpoints
     body = json.dumps({name: value for name, value in fault.items() if value not in (None, "")})
     headers = {"Fault-Key": key, "Content-Type": "application/json"}
     try:

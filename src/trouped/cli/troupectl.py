@@ -61,9 +61,9 @@ def _execute(parser: Parser, argv: Sequence[str]) -> int:
     try:
         arguments = parser.parse(argv or ["--help"], os.environ)
     except HelpRequested:
-        from trouped.cli.help import help_text
+        from trouped.cli.help import everyday, help_text
 
-        print(help_text(parser), file=sys.stdout if argv else sys.stderr)
+        print(help_text(parser) if argv else everyday(), file=sys.stdout if argv else sys.stderr)
         return 0 if argv else UNIX_CODES.bad_arguments
     if arguments.is_fallback:
         warn(f"No local member found; trying {','.join(arguments.flags['endpoints'])}.")

@@ -31,7 +31,7 @@ from trouped.faults.verbs import (
 from trouped.faults.verbs import VERBS as VERBS
 from trouped.observe import peers
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.observe.pauses import election_notice
+from trouped.observe.pauses import election_notice, lockout_notice
 from trouped.observe.peek import ask_actor
 from trouped.transport.local.fault_ledger import Ledger, LedgerError, new_id
 from trouped.transport.local.run_directory import KEY_FILE as KEY_FILE
@@ -44,7 +44,7 @@ INVALID: Final = "invalid fault: "
 WATCHED: Final = ("freeze", "hang")
 """The faults that the watchdog may end early, by replacing the actor."""
 _DEFERRING: Final = ("at_start", "type", "from", "prefix")
-PAUSING: Final = (*WATCHED, "suspend", "break", "step")
+PAUSING: Final = (*WATCHED, "suspend", "break")
 
 
 def key(run_dir: Path) -> str:
@@ -194,8 +194,10 @@ def _inject(view: MemberView, verb: str, target: str, known: dict[str, Any]) -> 
     if verb == "heal":
         return _heal(view)
     found = _route(view, verb, target, _for_actor(view, verb, known))
-    if verb in PAUSING and (notice := election_notice(view, target)):
+    if verb in (*PAUSING, "step") and (notice := election_notice(view, target)):
         found["notice"] = notice
+    if verb in PAUSING and (lockout := lockout_notice(view, target)):
+        found["lockout"] = lockout
     return found | ({"id": known["id"]} if "id" in known else {})
 
 
@@ -256,7 +258,7 @@ def describe(verb: str, target: str, found: dict[str, Any]) -> str:
     details = [
         f"{key} {_plain(value)}"
         for key, value in found.items()
-        if key not in ("for", "in", "notice")
+        if key not in ("for", "in", "notice", "lockout")
     ]
     return ", ".join([text, *details])
 

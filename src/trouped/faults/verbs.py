@@ -89,7 +89,6 @@ faults aimed at clients:
   no-leader           report "no leader" and fail the calls that need one
   fill-quota          raise the NOSPACE alarm
   change-leader [MEMBER]    transfer leadership
-  clear [ID]          end one client fault, or all of them
 faults in an actor:
   kill ACTOR          send SIGKILL
   crash ACTOR         raise an exception (--at-start: at every start)
@@ -100,7 +99,6 @@ faults in an actor:
   slow ACTOR          delay every message (--ms) or one in 50 (--p99)
                       (crash, suspend, hang and slow take --type, --from and
                       --prefix, and then wait for such a message)
-  resume ACTOR        end a freeze, suspend or hang
   hog ACTOR           allocate memory (--bytes)
 faults in the messages from one actor to another:
   drop, duplicate, delay, reorder FROM:TO
@@ -113,9 +111,10 @@ faults on the link to a peer:
   drop, duplicate, delay PEER    affect outgoing messages, with the same
                       options; --type is a Raft message, such as MsgApp
   throttle PEER       limit the outgoing bandwidth (--bytes a second)
-  mend PEER           clear the link's faults
 list                  show the active and recent faults, with their hits
-heal                  clear all faults on the member
+
+troupectl heal ends all faults. For scripts, the verbs clear [ID], resume ACTOR
+and mend PEER end only client faults, a pause, or the faults of a link.
 
 The member must have been started with --enable-faults. Every fault expires
 automatically. With --endpoints, name one member, and give its --fault-key."""

@@ -1,9 +1,29 @@
-"""Says whether pausing an actor will cost its cluster an election."""
+"""Says whether pausing an actor will cause an election, or lock out a remote debugger."""
 
 from __future__ import annotations
 
 from trouped.observe import peers
-from trouped.observe.member_view import MemberView
+from trouped.observe.member_view import MemberView, can_answer
+from trouped.transport.shm.table import Cell
+
+
+def lockout_notice(view: MemberView, actor: str) -> str:
+    """Return a warning if a remote debugger needs this actor in order to resume it, or else ""."""
+    name, shm = view.info["name"], view.shm
+    if actor == "transport" and peers.samples(view):
+        return (
+            f"While its transport is paused, {name} can be debugged only at its own URL, and not "
+            "through another member."
+        )
+    others = (one for one in shm.names if one.startswith("gateway-") and one != actor)
+    if actor.startswith("gateway-") and not any(
+        can_answer(shm.get(one, Cell.PID)) and not shm.is_suspended(one) for one in others
+    ):
+        return (
+            f"{actor} is the only running gateway of {name}, so pausing it locks out the page and "
+            "--endpoints there. To end the pause early, run troupectl heal on that machine."
+        )
+    return ""
 
 
 def election_notice(view: MemberView, actor: str) -> str:

@@ -15,7 +15,9 @@ from typing import Any, Final
 from trouped.base.detail import Detail
 from trouped.observe import peers
 from trouped.observe.member_view import SUSPENDED, MemberView, can_answer
-from trouped.observe.pauses import election_notice
+from trouped.observe.pauses import election_notice, lockout_notice
+from trouped.observe.recorder import recent
+from trouped.observe.repetitions import fold
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
 from trouped.transport.shm.table import BACKLOG_RECORDS, Cell
 
@@ -30,6 +32,8 @@ def peek(view: MemberView, name: str, detail: Detail = Detail.NONE) -> dict[str,
     `waiting` counts the messages per sender. `messages` lists up to LISTED_MAX of them, and
     `left_out` counts the rest. Those that the actor has read come first, in the order in which it
     will handle them, and have a `summary`. `queued` and `stats` are None if it does not respond.
+    For a reader, `folded` has the messages without repetitions, or `recent` the last ones if none
+    waits.
     """
     queued = ask_actor(view, name, "peek", detail=int(detail))
     own, now, names = queued or {}, view.snapshot(), peers.names(view)
@@ -50,12 +54,28 @@ def peek(view: MemberView, name: str, detail: Detail = Detail.NONE) -> dict[str,
         "handling": peers.with_names(view, own.get("handling", []), "sender"),
         "waiting": waiting,
         "messages": messages,
+        "folded": folded(messages),
+        "recent": [] if messages else recent(view, name),
         "left_out": max(0, sum(waiting.values()) - len(messages)),
         "unread_bytes": {names.get(one, one): n for one, n in own.get("unread_bytes", {}).items()},
         "notice": election_notice(view, name) if sample["state"] == SUSPENDED else "",
+        "lockout": lockout_notice(view, name),
         "queued": queued,
         "stats": ask_actor(view, name, "stats") if queued is not None else None,
     }
+
+
+def folded(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Fold the repetitions in a mailbox. The message at a breakpoint is marked as `stopped`."""
+    return fold(
+        {
+            "sender": peers.label(one, "sender"),
+            "summary": one.get("summary", one["type"]),
+            "age_seconds": one["age_seconds"],
+            "stopped": one.get("stopped", False),
+        }
+        for one in messages
+    )
 
 
 def ask_actor(

@@ -6,6 +6,7 @@ status page show these figures.
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import dataclass
 from typing import Any
@@ -122,11 +123,20 @@ def ids(view: MemberView) -> dict[str, str]:
     return {alias: member for member, name in names(view).items() for alias in (name, member)}
 
 
+def member_names(view: MemberView) -> dict[str, str]:
+    """Like `names`, but with this member too."""
+    own = view.raft("member") if "raft-node" in view.shm.names else 0
+    return names(view) | ({f"{own:x}": view.info["name"]} if own else {})
+
+
 def with_names(view: MemberView, rows: list[dict[str, Any]], field: str) -> list[dict[str, Any]]:
-    """Replace the IDs of peers with their names, in each row's `field` and `members`."""
-    known = names(view) if rows else {}
+    """Replace members' IDs with their names, in each row's `field`, `members` and `summary`."""
+    known = member_names(view) if rows else {}
     for row in rows:
         row[field] = known.get(row[field], row[field])
+        if found := re.fullmatch(r"(\w+ \((?:leader|to) )(\w+)(.*)", row.get("summary", "")):
+            before, member, after = found.groups()
+            row["summary"] = before + known.get(member, member) + after
         if "members" in row:
             row["members"] = [known.get(member, member) for member in row["members"]]
     return rows

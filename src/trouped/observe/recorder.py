@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, Final
 
 from trouped.kv.operations import operation_names
 from trouped.observe.member_view import MemberView
 from trouped.observe.peers import with_names
+from trouped.observe.repetitions import fold
 from trouped.transport.shm.recorder import Kind, Record
+
+RECENT_MAX: Final = 12
 
 
 def recorder(view: MemberView, name: str) -> list[dict[str, Any]]:
@@ -20,6 +23,28 @@ def recorder(view: MemberView, name: str) -> list[dict[str, Any]]:
     """
     epoch = time.time() - time.monotonic_ns() / 1e9
     return with_names(view, [row(view, record, epoch) for record in view.records(name)], "peer")
+
+
+def recent(view: MemberView, name: str) -> list[dict[str, Any]]:
+    """Return the last message of each kind that an actor has received or sent, oldest first."""
+    records, now = recorder(view, name), time.time()
+    newest_first = fold(
+        {
+            "direction": one["direction"],
+            "peer": one["peer"],
+            "summary": ": ".join(filter(None, (heading(one), ", ".join(one["operations"])))),
+            "age_seconds": round(max(0.0, now - one["ts"]), 3),
+        }
+        for one in reversed(records)
+        if one["direction"] != "local"
+    )
+    return newest_first[:RECENT_MAX][::-1]
+
+
+def heading(record: dict[str, Any]) -> str:
+    """Return a recorded message's type, with the term and index of a Raft message."""
+    numbers = ", ".join(f"{name} {record[name]}" for name in ("term", "index") if record.get(name))
+    return f"{record['type']} ({numbers})" if numbers else str(record["type"])
 
 
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:

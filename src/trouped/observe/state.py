@@ -2,17 +2,54 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from collections.abc import Mapping
+from typing import Any, Final
 
 from trouped.observe import peers
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_actor
 
+_REPEATED: Final = re.compile(
+    r"status\.(id|term|lead|raftState|applied|progress\.\w+\.(match|next))|peers\..+\.name"
+)
+"""What a raft node or a transport also reports under another name."""
+_MEMBERS: Final = ("leader", "vote", "leadtransferee")
+_CLOCKS: Final = ("seconds", "_us", "_ns")
+_LITERALS: Final = {None: "-", True: "yes", False: "no"}
+
 
 def state(view: MemberView, name: str) -> dict[str, Any]:
-    """Return the state that an actor reports. `answers` is False if it does not respond."""
+    """Return an actor's `state`, and its `figures`. `answers` is False if it does not respond."""
     stats = ask_actor(view, name, "stats")
-    return {"actor": name, "answers": stats is not None, "state": stats or {}}
+    shown = figures(stats or {}, peers.member_names(view))
+    return {"actor": name, "answers": stats is not None, "state": stats or {}, "figures": shown}
+
+
+def figures(stats: Any, names: Mapping[str, str]) -> dict[str, Any]:
+    """Flatten a state for a reader: each figure once, and members by their `names`."""
+    found = {}
+    for path, value in leaves(stats):
+        if not _REPEATED.fullmatch(path):
+            parts = path.removeprefix("status.").split(".")
+            name = ".".join(names.get(part, part) for part in parts)
+            found[name] = {**names, "0": None}.get(value, value) if name in _MEMBERS else value
+    return found
+
+
+def changed_figures(before: Any, after: Any, names: Mapping[str, str]) -> dict[str, list[Any]]:
+    """Return [old, new] for each figure that has changed, unless it only follows the clock."""
+    old, new = figures(before, names), figures(after, names)
+    return {
+        name: [old.get(name), new.get(name)]
+        for name in old | new
+        if old.get(name) != new.get(name) and not name.endswith(_CLOCKS)
+    }
+
+
+def value_text(value: Any) -> str:
+    """Format one value of a state."""
+    return _LITERALS[value] if value is None or isinstance(value, bool) else str(value) or "-"
 
 
 def changes(view: MemberView, before: Any, after: Any) -> dict[str, list[Any]]:

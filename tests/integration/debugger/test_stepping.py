@@ -118,7 +118,7 @@ def test_a_full_mailbox_is_listed_up_to_the_limit(follower, troupectl, figure):
 
     assert len(found["messages"]) == LISTED_MAX
     assert found["left_out"] == sum(found["waiting"].values()) - LISTED_MAX > SEND_HWM / 2
-    printed = troupectl("peek", "compactor", f"--data-dir={follower.data_dir}")
+    printed = troupectl("peek", "compactor", "--full", f"--data-dir={follower.data_dir}")
     assert "not listed; the limit is 128" in printed
 
 
@@ -154,6 +154,42 @@ def test_only_the_leaders_pause_warns_of_an_election(leader, follower, troupectl
     assert "will cause an election" in notice(leader, "raft-node")
     assert "will cause an election" in notice(leader, "applier")
     assert "election" not in notice(follower, "raft-node") + notice(leader, "compactor")
+
+
+def test_a_prefix_stops_the_revocation_that_deletes_its_key(three, leader, follower, troupectl):
+    client, local = three.client(leader), f"--data-dir={follower.data_dir}"
+    for lease, key in ((0xA1, b"/other"), (0xA2, b"/locks/a")):
+        assert client.answer(pb.LeaseGrantRequest(ID=lease, TTL=600)).ok
+        assert client.answer(pb.PutRequest(key=key, lease=lease)).ok
+    three.wait_applied()
+    follower.faults.break_before("applier", prefix="/locks/")
+
+    for lease in (0xA1, 0xA2):
+        assert client.answer(pb.LeaseRevokeRequest(ID=lease)).ok
+
+    follower.debugger.wait_suspended("applier")
+    (line,) = (one for one in troupectl("peek", "applier", local).splitlines() if "stopped" in one)
+    assert "lease_revoke a2 (key /locks/a)" in line
+    assert three.client(follower).get(b"/locks/a", serializable=True) is not None
+    troupectl("resume", "applier", local)
+    eventually(lambda: "recent messages" in troupectl("peek", "applier", local), "it is idle")
+
+
+def test_a_step_shows_the_branch_of_another_members_transaction(three, leader, follower, troupectl):
+    local = f"--data-dir={follower.data_dir}"
+    follower.faults.break_before("applier", prefix="/once")
+    txn = pb.TxnRequest(compare=[{"key": b"/once"}], success=[{"request_put": {"key": b"/once"}}])
+    assert three.client(leader).answer(txn).ok
+    follower.debugger.wait_suspended("applier")
+
+    assert "if version(/once) = 0: true, took then" in troupectl("step", "applier", "3", local)
+    assert troupectl("heal", local) == "healed\n"
+
+
+def test_only_the_actors_that_a_remote_debugger_needs_warn_of_a_lockout(follower):
+    warned = {name for name in follower.view.actors() if peek(follower.view, name)["lockout"]}
+
+    assert warned == {"gateway-0", "transport"}
 
 
 def test_mistakes_are_named(follower):

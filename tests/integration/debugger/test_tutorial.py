@@ -30,6 +30,7 @@ def general(text):
 
 
 def check_output(printed, shown):
+    assert len(printed.splitlines()) <= 22, printed
     for line in shown.replace("…", "").splitlines():
         assert general(line) in general(printed), printed
 

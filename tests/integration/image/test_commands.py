@@ -58,7 +58,8 @@ troupectl recorder applier
 troupectl state applier
 troupectl tap raft-node --for=1s
 troupectl break applier --prefix=/a; troupectl put /a 1 --command-timeout=2s; troupectl step applier
-troupectl fault heal
+troupectl resume applier
+troupectl heal
 troupectl fault kill lessor
 until troupectl crash list | grep lessor; do sleep 1; done
 troupectl crash show
@@ -76,7 +77,7 @@ troupectl backup verify /etcd-data | grep ': OK'
 troupectl backup export /etcd-data --prefix=/a | grep /a
 troupectl backup restore /etcd-data --output=/tmp/a.db && rm /tmp/a.db
 troupectl record applier /tmp/a.rec --for=1s --max-bytes=4000000000
-troupectl isolate applier --replay=/tmp/a.rec && rm /tmp/a.rec
+troupectl replay applier /tmp/a.rec && rm /tmp/a.rec
 etcdctl endpoint hashkv --command-timeout=5m
 etcdctl compaction 100 && etcdctl defrag --command-timeout=5m
 etcdctl member list && etcdctl alarm list && etcdctl endpoint status

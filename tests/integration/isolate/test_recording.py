@@ -128,7 +128,7 @@ def test_a_replay_gives_the_recorded_outputs(recordings, actor):
     steps = [record for record in read_records(recordings / actor) if record[0] == "step"]
     outputs = [output for step in steps for output in step[-1]]
 
-    done = troupectl("isolate", actor, f"--replay={recordings / actor}")
+    done = troupectl("replay", actor, str(recordings / actor))
 
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout.splitlines()[0])

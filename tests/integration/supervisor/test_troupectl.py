@@ -256,12 +256,14 @@ def test_wrong_name_error_lists_the_valid_names(
     assert complaint in capsys.readouterr().err
 
 
-def test_no_command_at_all_is_answered_with_the_list_of_them(
+def test_no_command_at_all_is_answered_with_the_everyday_ones(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert run([]) == 2
 
-    assert "recorder" in capsys.readouterr().err
+    assert "doctor" in capsys.readouterr().err
+    assert run(["--help"]) == 0
+    assert "recorder" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("by_variable", [False, True], ids=["flag", "variable"])

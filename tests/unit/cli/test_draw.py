@@ -48,6 +48,7 @@ DRAWINGS: dict[str, tuple[Callable[[Any, int], RenderableType], Any]] = {
     "state": (state.render, samples.STATE),
     "silent-state": (state.render, samples.SILENT_STATE),
     "peek": (peek.render, samples.PEEK),
+    "full-peek": (peek.full, samples.PEEK),
     "idle-peek": (peek.render, samples.IDLE_PEEK),
     "explain": (explain.render, samples.EXPLAIN),
     "empty-explain": (explain.render, {"slowest": []}),

@@ -81,7 +81,7 @@ class _Browser:
         head = Text.assemble((self._source.title(), "bold"), time.strftime("%H:%M:%S  "))
         head.append(f"q: quit  ↑↓: {name or 'actor'}  {action}  ", "dim").append(self._error, "red")
         if self._opened is not None:
-            return Group(head, peek.render(self._opened, width, rows_max=max(3, height // 3)))
+            return Group(head, peek.render(self._opened, width, height - 2))
         return Group(head, self._source.tables(width, self._selected))
 
 

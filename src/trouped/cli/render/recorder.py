@@ -9,6 +9,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from trouped.cli.render.table import Column, table
+from trouped.observe.recorder import heading
 from trouped.observe.units import clock, duration
 
 ARROWS: Final = {"in": "◀", "out": "▶", "local": ""}
@@ -32,11 +33,6 @@ def render(rows: Sequence[dict[str, Any]], width: int, title: str = "") -> Rende
     return table(COLUMNS, [_cells(row) for row in rows], width, title)
 
 
-def _raft_type(row: dict[str, Any]) -> str:
-    numbers = ", ".join(f"{name} {row[name]}" for name in ("term", "index") if row[name])
-    return f"{row['type']} ({numbers})" if numbers else str(row["type"])
-
-
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
     is_remote = row["direction"] != "local"
     is_raft = "term" in row
@@ -44,7 +40,7 @@ def _cells(row: dict[str, Any]) -> tuple[str, ...]:
         clock(row["ts"]),
         ARROWS[row["direction"]],
         row["peer"],
-        _raft_type(row) if is_raft else row["type"],
+        heading(row),
         str(row["items"]) if is_remote else "",
         "unknown" if is_raft and row["direction"] == "in" else duration(row["wait_ns"]),
         "unfinished" if row["unfinished"] else duration(row["work_ns"]),

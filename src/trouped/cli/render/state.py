@@ -8,18 +8,17 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from trouped.cli.render.table import Column, table
-from trouped.observe.state import leaves
+from trouped.observe.state import leaves, value_text
 
 COLUMNS: Final = (Column(""), Column("", wraps=True, min_width=16))
 SILENT: Final = "is not responding: it is frozen, dead or still starting"
-LITERALS: Final = {None: "-", True: "yes", False: "no"}
 
 
 def render(found: dict[str, Any], width: int) -> RenderableType:
     """Render the state that an actor reports, or a note that it did not respond."""
     if not found["answers"]:
         return Text(f"{found['actor']} {SILENT}")
-    return summary(found["state"], width)
+    return summary(found.get("figures", found["state"]), width)  # 0.6 has no figures
 
 
 def summary(state: dict[str, Any], width: int) -> RenderableType:
@@ -31,8 +30,3 @@ def summary(state: dict[str, Any], width: int) -> RenderableType:
 def flat(state: Any) -> list[tuple[str, str]]:
     """Return a row for each value in a nested state, under its dotted name."""
     return [(name, value_text(value)) for name, value in leaves(state)]
-
-
-def value_text(value: Any) -> str:
-    """Format one value of a state."""
-    return LITERALS[value] if value is None or isinstance(value, bool) else str(value) or "-"

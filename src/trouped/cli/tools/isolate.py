@@ -51,7 +51,8 @@ def run(arguments: Arguments) -> int:
             if flags["class"]:  # the launcher ignores PYTHONPATH and the working directory
                 sys.path.append(str(Path.cwd()))
             actor_class = class_named(flags["class"]) if flags["class"] else None
-            if flags["replay"] and is_recording(Path(flags["replay"])):
+            is_replay = arguments.command.name == "replay"
+            if is_replay or (flags["replay"] and is_recording(Path(flags["replay"]))):
                 return _replay(arguments, actor_class, folder, Path(directory))
             actor = IsolatedActor(
                 name,
@@ -67,6 +68,13 @@ def run(arguments: Arguments) -> int:
             return _play(actor, flags)
         finally:
             actor.close()
+
+
+def replay_recording(arguments: Arguments) -> int:
+    """Run `troupectl replay`; return the exit code."""
+    name, file = arguments.positional
+    flags = arguments.flags | {"replay": file, "data-dir": "", "script": ""}
+    return run(arguments._replace(positional=[name], flags=flags))
 
 
 def _replay(arguments: Arguments, own: type[Actor] | None, folder: Path, run_dir: Path) -> int:

@@ -1,4 +1,4 @@
-"""`troupectl record ACTOR FILE`: saves an actor's state and inputs, for `isolate --replay`."""
+"""`troupectl record ACTOR FILE`: saves an actor's state and inputs, for `troupectl replay`."""
 
 from __future__ import annotations
 
