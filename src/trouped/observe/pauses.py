@@ -2,28 +2,39 @@
 
 from __future__ import annotations
 
+import time
+
 from trouped.observe import peers
 from trouped.observe.member_view import MemberView, can_answer
+from trouped.transport.local import fault_ledger
 from trouped.transport.shm.table import Cell
 
 
 def lockout_notice(view: MemberView, actor: str) -> str:
     """Return a warning if a remote debugger needs this actor in order to resume it, or else ""."""
-    name, shm = view.info["name"], view.shm
+    name = view.info["name"]
     if actor == "transport" and peers.samples(view):
         return (
             f"While its transport is paused, {name} can be debugged only at its own URL, and not "
             "through another member."
         )
-    others = (one for one in shm.names if one.startswith("gateway-") and one != actor)
-    if actor.startswith("gateway-") and not any(
-        can_answer(shm.get(one, Cell.PID)) and not shm.is_suspended(one) for one in others
-    ):
+    if actor.startswith("gateway-") and _free_gateways(view) <= {actor}:
         return (
-            f"{actor} is the only running gateway of {name}, so pausing it locks out the page and "
+            f"No other gateway of {name} is sure to run, so pausing {actor} locks out the page and "
             "--endpoints there. To end the pause early, run troupectl heal on that machine."
         )
     return ""
+
+
+def _free_gateways(view: MemberView) -> set[str]:
+    """Return the gateways that run, and that no breakpoint or fault is about to pause."""
+    paused = {
+        fault.target
+        for fault in fault_ledger.read(view.run_dir)
+        if fault.verb in ("break", "suspend", "hang") and time.monotonic() < fault.until
+    }
+    gateways = {name for name in view.shm.names if name.startswith("gateway-")}
+    return {name for name in gateways - paused if can_answer(view.shm.get(name, Cell.PID))}
 
 
 def election_notice(view: MemberView, actor: str) -> str:

@@ -16,6 +16,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe.member_view import ObserveError
 from trouped.observe.peek import LISTED_MAX, peek
 from trouped.observe.tap import TapReader
+from trouped.pytest_trouped.member import Member
 from trouped.transport.local.streams import SEND_HWM
 
 pytestmark = pytest.mark.e2e
@@ -190,6 +191,17 @@ def test_only_the_actors_that_a_remote_debugger_needs_warn_of_a_lockout(follower
     warned = {name for name in follower.view.actors() if peek(follower.view, name)["lockout"]}
 
     assert warned == {"gateway-0", "transport"}
+
+
+@pytest.mark.slow
+def test_a_second_gateway_prevents_a_lockout_until_it_has_a_breakpoint(tmp_path):
+    with Member(tmp_path, flags=["--enable-faults", "--gateways=2"]) as member:
+        eventually(lambda: peek(member.view, "gateway-1")["queued"] is not None, "it runs")
+        assert not peek(member.view, "gateway-0")["lockout"]
+
+        member.faults.break_before("gateway-1", prefix="/never").unchecked()
+
+        assert "locks out" in peek(member.view, "gateway-0")["lockout"]
 
 
 def test_mistakes_are_named(follower):

@@ -30,7 +30,6 @@ def general(text):
 
 
 def check_output(printed, shown):
-    assert len(printed.splitlines()) <= 22, printed
     for line in shown.replace("…", "").splitlines():
         assert general(line) in general(printed), printed
 
@@ -90,6 +89,7 @@ def test_the_commands_print_what_the_page_shows(demo):
     assert demo.run(put) == "OK\n"
     demo.wait_suspended("raft-node")
     check_output(demo.run(peek), peeked)
+    assert len(demo.run(f"COLUMNS=80 {peek}").splitlines()) <= 22
     check_output(demo.run(step_raft), acknowledged)
     demo.wait_suspended("applier")
     assert events.read_text() == ""

@@ -141,7 +141,7 @@ def test_the_keys_of_top_open_an_actor(three, is_remote):
     with subprocess.Popen(command, stdin=terminal, stdout=terminal, env=environ) as top:
         try:
             press(b"", [b"Enter: open"])
-            press(b"\x1b[B\x1b[B\x1b[B\x1b[A\n", [b"in the mailbox:", b"compact_revision"])
+            press(b"\x1b[B\x1b[B\x1b[B\x1b[A\n", [b"in the mailbox:", b"applier  Esc: back"])
             press(b"\x1b", [b"applier  Enter: open", b"snapshotter"])
         finally:
             top.kill()

@@ -14,7 +14,8 @@ from trouped.cli.render.table import Column, table
 from trouped.observe.peers import label
 from trouped.observe.units import counted, day_and_clock, seconds
 
-LAST_SHOWN: Final = 20
+LAST_SHOWN: Final = 12
+"""A report without a traceback then fits 24 lines. The JSON has all messages."""
 COLUMNS: Final = (
     Column("report"),
     Column("time", rank=2),
