@@ -6,7 +6,6 @@ latest value again. Any other input that the recording lacks ends the replay.
 
 from __future__ import annotations
 
-import json
 import os
 import traceback
 from collections import deque
@@ -15,22 +14,19 @@ from contextlib import closing
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from trouped import __version__
-from trouped.actors.json_form import to_json
+from trouped.actors.recording.difference import Inputs, describe
 from trouped.actors.recording.records import Opaque, RecordingError, read_records, unpack
 from trouped.actors.recording.tape import CLOCKS, SEND, SLOT, Proxy, Tape
 from trouped.actors.runtime.base import Actor
 from trouped.actors.simulated.environment import Simulation
-from trouped.actors.wire import codec
 from trouped.base.actor_config import ActorConfig
 from trouped.environment import using
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.run_directory import SHM_FILE
 from trouped.transport.shm.table import BLOCK_SLOTS, SharedTable
-
-SHOWN_CHARACTERS: Final = 2000
 
 
 class Replayed(NamedTuple):
@@ -97,6 +93,7 @@ class _Player(Tape):
         self._latest: dict[str, Any] = {SEND: True}
         self._steps = self._compared = 0
         self._trace = ""
+        self._batch = Inputs()
 
     def play(self, records: Iterator[list[Any]]) -> Replayed:
         for kind, *fields in records:
@@ -137,7 +134,7 @@ class _Player(Tape):
             self._trace = traceback.format_exc()
         for expected, found in zip_longest(recorded, self.outputs):
             if expected != found:
-                lines = f"recorded: {_shown(expected)}\nreplayed: {_shown(found)}\n{self._trace}"
+                lines = f"{describe(expected, found, self._batch)}\n{self._trace}"
                 raise RecordingError(f"the first difference is in {place}\n{lines}".strip())
         self._compared += len(recorded)
 
@@ -148,7 +145,9 @@ class _Player(Tape):
             return partial(getattr(self.actor, name), *arguments)
         if (cls := self._messages.get(name)) is None:
             raise RecordingError("the actor has no handler for it")
-        return partial(getattr(self.actor, self._class._handlers[cls]), cls(*arguments))
+        message = cls(*arguments)
+        self._batch.add(self._steps, message)
+        return partial(getattr(self.actor, self._class._handlers[cls]), message)
 
     def step(self, name: str, arguments: tuple[Any, ...], call: Callable[[], Any]) -> Any:
         return call()
@@ -165,14 +164,3 @@ class _Player(Tape):
         if isinstance(value, OSError):
             raise value
         return Proxy(self, name, None) if isinstance(value, Opaque) else value
-
-
-def _shown(output: list[Any] | None) -> str:
-    match output:
-        case ["sent", receiver, data]:
-            return f"to {receiver}: {json.dumps(to_json(codec.decode(data)))}"[:SHOWN_CHARACTERS]
-        case ["set", slot, value]:
-            return f"slot {slot} = {value}"
-        case ["raised", error, _]:
-            return f"raised {error}"
-    return "nothing"

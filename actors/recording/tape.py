@@ -2,8 +2,8 @@
 
 A *step* is one call from the runtime into the actor: its construction, its start, a stream's
 opening, or a handler. Its inputs are named lists of what it read: clocks, slots, free space, the
-state of its streams, and files that other processes change. Its outputs are the messages that it
-sent, the slots that it changed, and an exception.
+state of its streams, and files that other processes change. Its outputs are the keys that it
+stored, the messages that it sent, the slots that it changed, and an exception.
 """
 
 from __future__ import annotations
@@ -16,16 +16,21 @@ from functools import partial
 from typing import Any, Final
 
 from trouped.actors.messages import PeerPlaces
+from trouped.actors.recording.records import pack
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.faults import Fault
 from trouped.actors.shared.states import slot_names
 from trouped.actors.wire import codec
 from trouped.environment import Environment, Random
+from trouped.kv.store import HistoryRow, Latest
+from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.context import ActorContext
 
 CLOCKS: Final = ("monotonic", "monotonic_ns", "boottime_ns", "time", "time_ns")
 SLOT: Final = "slot "
 SEND: Final = "send"
+VALUE_BYTES: Final = 64
+"""A stored value is recorded as this many bytes, its length and its checksum."""
 
 
 class Tape:
@@ -36,6 +41,7 @@ class Tape:
         self.actor: Actor | None = None
         self.outputs: list[list[Any]] = []
         self._published: dict[int, int] = {}
+        self._stored: list[list[Any]] = []
         chance = Random(seed)
         parts: dict[str, Any] = {
             **{name: partial(self.take, name, getattr(world, name)) for name in CLOCKS},
@@ -65,6 +71,11 @@ class Tape:
                 super().__init__(context)
                 tape._connect(self)
 
+            def __setattr__(self, name: str, value: Any) -> None:
+                if isinstance(value, type) and issubclass(value, SqliteStore):  # the applier's
+                    value = tape._watched(value)
+                super().__setattr__(name, value)
+
         def stepped(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
             return lambda actor, *given: tape.step(name, given, partial(method, actor, *given))
 
@@ -77,13 +88,15 @@ class Tape:
 
     def perform(self, call: Callable[[], Any]) -> Any:
         """Call into the actor, and leave what it did in `outputs`."""
-        self.outputs = []
+        self.outputs, self._stored = [], []
         try:
             return call()
         except Exception as error:
             self.outputs.append(["raised", type(error).__name__, None])
             raise
         finally:
+            if self._stored:  # first, because the other outputs follow from it
+                self.outputs.insert(0, ["stored", "", pack(self._stored)])
             self.outputs += self._changed_slots()
 
     def _changed_slots(self) -> Iterator[list[Any]]:
@@ -107,6 +120,19 @@ class Tape:
         actor.send = send
         for name in ("is_open", "reopen"):
             setattr(links, name, self._taken(name, getattr(links, name)))
+
+    def _watched(self, store_class: type[SqliteStore]) -> type[SqliteStore]:
+        """Return a subclass whose changes of keys are outputs."""
+
+        def write(
+            store: SqliteStore, history: list[HistoryRow], latest: dict[bytes, Latest]
+        ) -> None:
+            for row in map(HistoryRow._make, history):
+                value = row.value[:VALUE_BYTES], len(row.value), zlib.crc32(row.value)
+                self._stored.append([row.key, row.revision, row.version, row.lease, *value])
+            store_class.write(store, history, latest)
+
+        return type(store_class.__name__, (store_class,), {"write": write})
 
     def _taken(self, name: str, read: Callable[..., Any]) -> Callable[..., Any]:
         return lambda *arguments: self.take(name, partial(read, *arguments))

@@ -29,6 +29,7 @@ from trouped.actors.recording.replay import replay
 from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import codec
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.writer import HistoryWriter
 from trouped.policy.egress import Trust
 from trouped.pytest_trouped.client import Client
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
@@ -201,6 +202,21 @@ def test_changed_code_is_shown_its_first_difference(recordings, tmp_path):
     difference = r"step \d+ \(Flush\)\nrecorded: to gateway.*LeaseTold.*\nreplayed: .*\[9999\]"
     with pytest.raises(RecordingError, match=difference):
         replay_in(tmp_path, recordings / "lessor", "lessor", Generous)
+
+
+def test_a_wrong_value_is_shown_with_its_key_and_its_input(recordings, tmp_path, monkeypatch):
+    put = HistoryWriter.put
+
+    def wrong_put(writer, key, value, *rest):
+        return put(writer, key, value.replace(b"blue 7", b"red"), *rest)
+
+    monkeypatch.setattr(HistoryWriter, "put", wrong_put)
+    difference = (
+        r'recorded: key "key" = "blue 7" at revision .*\nreplayed: key "key" = "red" at .*\n'
+        r'input: +step \d+ \(Apply\) entry \d+: {"put": {"key": "key", "value": "blue 7"'
+    )
+    with pytest.raises(RecordingError, match=difference):
+        replay_in(tmp_path, recordings / "applier", "applier", Applier)
 
 
 def without_inputs(record):
