@@ -2,7 +2,7 @@ PYTHON ?= python3
 HELM ?= helm
 BUILDERS ?= docker podman
 
-.PHONY: install test quick long slow verify soak lint format proto flags-page sim mutants dist
+.PHONY: install test quick long slow verify soak lint format proto flags-page messages-page sim mutants dist
 
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
@@ -55,5 +55,8 @@ proto:          ## the only generated files of the tree
 
 flags-page:     ## docs/reference/flags.md from the flags
 	$(PYTHON) -m trouped.supervisor.config.flags_page docs/reference/flags.md
+
+messages-page:  ## docs/reference/messages.md from the actors' contracts
+	$(PYTHON) -m trouped.supervisor.isolate.messages_page docs/reference/messages.md
 
 -include benchmarks/targets.mk deploy/targets.mk

@@ -17,15 +17,17 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from math import inf
 from pathlib import Path
 from typing import Any, Final, Self
 
+from google.protobuf.message import Message
+
 from trouped.actors.contracts import CONTRACTS, Contract
-from trouped.actors.json_form import requests_in, to_json
-from trouped.actors.messages import Propose
-from trouped.actors.runtime.base import Actor
+from trouped.actors.messages import Propose, ReadIndex
+from trouped.actors.runtime.base import RESTART_EXIT_CODE, Actor
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
@@ -33,16 +35,22 @@ from trouped.actors.simulated.environment import Simulation
 from trouped.actors.wire import RETIRED, kind
 from trouped.base.start_error import StartError
 from trouped.environment import Environment
-from trouped.faults.injector import DISK, inject
+from trouped.faults.clients.spec import parse_prefix
+from trouped.faults.injector import DISK, inject, validate
+from trouped.faults.verbs import EDGES
+from trouped.net.containment import LOG_MESSAGE
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
-from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.faults.injection import DISK_FILE, SupervisorFaults
-from trouped.supervisor.isolate import actor_classes
+from trouped.supervisor.isolate import actor_classes, patterns, stub_client
+from trouped.supervisor.isolate.configuration import configured, spec_named, specs_of
 from trouped.supervisor.isolate.errors import ExpectationError as ExpectationError
 from trouped.supervisor.isolate.errors import IsolatedActorError as IsolatedActorError
+from trouped.supervisor.isolate.errors import check_among
+from trouped.supervisor.isolate.inbox import Inbox
+from trouped.supervisor.isolate.isolated import EXPECT_SECONDS as EXPECT_SECONDS
+from trouped.supervisor.isolate.isolated import FATAL_FAULTS, REACTION_SECONDS
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.isolate.store import Store
 from trouped.supervisor.isolate.stub_member import StubMember
@@ -53,14 +61,12 @@ from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.data_directory import lock_data_dir
 from trouped.supervisor.startup.member import actor_config, served_urls, write_info
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
-from trouped.supervisor.tree import children_of
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
 from trouped.transport.shm.table import Cell, SharedTable, State
 
 START_SECONDS: Final = 60.0
-EXPECT_SECONDS: Final = 15.0
-SHOWN_MAX: Final = 20
-ANYWHERE: Final = "http://127.0.0.1:0"
+CALL_SECONDS: Final = 60.0
+SETTLE_SECONDS: Final = 0.1
 RUNTIME_FILES: Final = ("lock", "run")
 """Files that belong to the process using a data directory and are therefore not copied."""
 VIRTUAL_FAULTS: Final = (
@@ -83,7 +89,8 @@ class IsolatedActor(Running):
     actors.runtime.stub_actors).
 
     With `virtual_time`, the actor runs inside this process, and only while a method waits. All
-    durations are then virtual. `actor_class` runs in the place of trouped's own class.
+    durations are then virtual. `actor_class` runs in the place of trouped's own class. `peers` is
+    the number of other members that the test plays for a raft node or a snapshotter.
     """
 
     def __init__(
@@ -97,19 +104,21 @@ class IsolatedActor(Running):
         info: Mapping[str, list[int]] | None = None,
         virtual_time: bool = False,
         actor_class: type[Actor] | None = None,
+        peers: int = 0,
     ) -> None:
         self.name = name
         self._class = actor_class
         self.data_dir = folder / "data"
         self.log_path = folder / "log"
-        self.heard: list[Heard] = []
-        """Messages that the actor has sent and that have not been consumed yet, oldest first."""
+        self._inbox = Inbox(name, self._turns)
         self.process: subprocess.Popen[bytes] | VirtualProcess | None = None
         self.incarnation = 0
-        self._requests: list[dict[str, Any]] = []  # from consumed proposals, not yet expected
+        self._is_exit_expected = False
+        self._crashes: list[str] = []  # of earlier incarnations, which the test has not noticed
         self._answers: dict[type[Any], Callable[[Any], object]] = {}
-        self._config = self._configured(flags)
-        self._spec = self._spec_of(name)
+        self._config = configured(name, self.data_dir, flags, peers)
+        specs = specs_of(self._config, name, getattr(actor_class, "contract", None))
+        self._spec = spec_named(name, specs)
         self.contract: Contract = getattr(actor_class, "contract", None) or CONTRACTS[kind(name)]
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if source is not None:
@@ -121,7 +130,6 @@ class IsolatedActor(Running):
         except StartError:
             os.close(self._lock_fd)
             raise
-        specs = self._children()
         names = ["root", *(spec.name for spec in specs)]
         self.shm = SharedTable(self.run_dir / SHM_FILE, create=names)
         self._describe(specs)
@@ -144,43 +152,12 @@ class IsolatedActor(Running):
         self._member = StubMember(self, self._config)
         self.store = Store(self.data_dir / "member" / "db", self._member.submit)
         """The member's keys and leases."""
+        self.peers = self._member.peers
+        """The other members, m2, m3 and so on."""
+        if peers:
+            self._member.add_peers(self._turns)
 
     # --- setup ------------------------------------------------------------------------------------
-
-    def _configured(self, flags: Sequence[str]) -> Config:
-        defaults = [
-            "--name=isolated",
-            f"--data-dir={self.data_dir}",
-            f"--listen-client-urls={ANYWHERE}",
-            f"--advertise-client-urls={ANYWHERE}",
-            f"--listen-peer-urls={ANYWHERE}",
-            f"--initial-advertise-peer-urls={ANYWHERE}",
-            "--gateways=1",
-            "--enable-faults",
-        ]
-        if self.name == "archiver":
-            defaults.append(f"--backup-url={self.data_dir.absolute().with_name('backup').as_uri()}")
-        given = {flag.partition("=")[0] for flag in flags}
-        kept = [flag for flag in defaults if flag.partition("=")[0] not in given]
-        return parse([*kept, *flags], {})
-
-    def _children(self) -> tuple[ChildSpec, ...]:
-        """Return the member's actors, and any others that a user's own contract names."""
-        specs = children_of(self._config)
-        if self._class is None or self._class.contract is None:
-            return specs
-        known = {name for spec in specs for name in (spec.name, kind(spec.name))}
-        own = (name for name in (self.name, *self._class.contract.neighbours) if name not in known)
-        return (*specs, *(ChildSpec(name=name, module="", exit_code=1, reason="") for name in own))
-
-    def _spec_of(self, name: str) -> ChildSpec:
-        specs = {spec.name: spec for spec in self._children()}
-        if name not in specs:
-            raise IsolatedActorError(
-                f"no actor {name!r}; there are {', '.join(specs)}. "
-                "The archiver runs too. The mirror needs --follow, and your own actor a contract"
-            )
-        return specs[name]
 
     def _listen(self) -> dict[str, list[BoundSocket]]:
         urls = {
@@ -247,6 +224,7 @@ class IsolatedActor(Running):
         if self.process is not None:
             self.kill()
         self.incarnation += 1
+        self._is_exit_expected = False
         for cell, value in (
             (Cell.INCARNATION, self.incarnation),
             (Cell.STATE, State.STARTING),
@@ -308,6 +286,8 @@ class IsolatedActor(Running):
 
     def kill(self) -> None:
         """SIGKILL the actor and wait until it has exited."""
+        self._note_crash()
+        self._is_exit_expected = True
         if isinstance(self.process, VirtualProcess):
             self.process.kill()
         elif self.process is not None:
@@ -329,10 +309,14 @@ class IsolatedActor(Running):
         return self.exit_words()
 
     def exit_words(self) -> str:
-        """Describe how the actor exited, like "exit code 70" or "signal 9"; "" while it runs."""
+        """Describe how the actor exited, like "exit code 70" or "signal 9"; "" while it runs.
+
+        The test then knows of the exit, so `check` does not report it.
+        """
         code = self.process.poll() if self.process is not None else None
         if code is None:
             return ""
+        self._is_exit_expected = True
         return exit_words(-code if code < 0 else code << 8)
 
     def trace(self) -> str:
@@ -340,6 +324,24 @@ class IsolatedActor(Running):
         if isinstance(self.process, VirtualProcess):
             return self.process.trace()
         return take_trace(self.run_dir, self.name, self.incarnation)
+
+    def check(self) -> None:
+        """Let the actor handle what waits. Raises ExpectationError for an unnoticed crash."""
+        until = self.now + SETTLE_SECONDS
+        while self.alive and self.now < until:
+            self.hear(until - self.now)
+        self._note_crash()
+        crashes, self._crashes = self._crashes, []
+        lines = self.log_path.read_text(errors="replace").splitlines()
+        if problems := crashes + [line for line in lines if LOG_MESSAGE in line]:
+            raise ExpectationError("\n".join(problems))
+
+    def _note_crash(self) -> None:
+        if self.process is None or self.process.poll() == RESTART_EXIT_CODE:  # for a recording
+            return
+        if not self._is_exit_expected and (words := self.exit_words()):
+            advice = "if the test means that, call wait_exit()"
+            self._crashes.append(f"{self.name} has ended: {words}; {advice}\n{self.log()}")
 
     def close(self) -> None:
         """Kill the actor and remove the run directory. The data directory and the log are kept."""
@@ -369,34 +371,61 @@ class IsolatedActor(Running):
 
     def advance(self, seconds: float) -> None:
         """Let time pass, and collect the actor's messages. Raises ExpectationError if it exits."""
-        if not 0 <= seconds < inf:
-            raise ValueError(f"cannot advance by {seconds} s")
+        patterns.check_seconds(seconds)
         until, was_alive = self.now + seconds, self.alive
         self.hear(seconds)
         while self.now < until:
             self.hear(until - self.now)
-        if was_alive:
+        if was_alive or not self._is_exit_expected:
             self._require_alive()
 
     def lead(self) -> None:
         """Make the actor's member the leader. A raft node must win its election itself."""
         self._member.lead()
-        self.hear(0.01)
+        self.hear(REACTION_SECONDS)
+
+    def step_down(self) -> None:
+        """Make the actor's member lose the leadership."""
+        self._member.step_down()
+        self.advance(REACTION_SECONDS)
+
+    def _turns(self, seconds: float) -> Iterator[None]:
+        """Implement `inbox.Turns`. Raises ExpectationError after a dead actor's last message."""
+        patterns.check_seconds(seconds)
+        deadline = self.now + seconds
+        yield
+        while self.alive and self.now < deadline:
+            self.hear(min(deadline - self.now, self._poll_seconds))
+            yield
+        self.hear(0.0)
+        yield
+        self._require_alive()
 
     def _require_alive(self) -> None:
         if not self.alive:
             raise ExpectationError(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
 
-    def wait_until(self, is_done: Callable[[], object], failure: str) -> None:
+    def wait_until(
+        self, is_done: Callable[[], object], failure: str, timeout: float = EXPECT_SECONDS
+    ) -> None:
         """Let time pass until `is_done()`. Raises ExpectationError with the text `failure`."""
-        deadline = self.now + EXPECT_SECONDS
+        deadline = self.now + timeout
         while not is_done():
             self._require_alive()
             if self.now > deadline:
-                raise ExpectationError(f"{self.name} {failure} in {EXPECT_SECONDS:g} s")
+                raise ExpectationError(f"{self.name} {failure} in {timeout:g} s")
             self.hear(0.001)
 
     # --- messages ---------------------------------------------------------------------------------
+
+    @property
+    def heard(self) -> list[Heard]:
+        """Messages that the actor has sent and that have not been consumed yet, oldest first."""
+        return self._inbox.heard
+
+    @heard.setter
+    def heard(self, messages: list[Heard]) -> None:
+        self._inbox.heard = messages
 
     def send(
         self, sender: str, message: object, items: int = 1, timeout: float = EXPECT_SECONDS
@@ -414,6 +443,7 @@ class IsolatedActor(Running):
             if not self.alive or self.now > deadline:
                 state = self.exit_words() or "it runs"
                 raise ExpectationError(f"{self.name} does not listen to {sender} ({state})")
+        self._require_alive()
         if not self.neighbours.send(sender, message, items):
             raise ExpectationError(f"the mailbox of {self.name} is full")
 
@@ -422,6 +452,7 @@ class IsolatedActor(Running):
 
         `answer` takes the message and returns the reply, or None for no reply.
         """
+        self._check_sent(message_type, None)
         self._answers[message_type] = answer
 
     def hear(self, seconds: float = 0.0, descriptors: Iterable[int] = ()) -> list[Heard]:
@@ -434,8 +465,12 @@ class IsolatedActor(Running):
         for one in new:
             answer = self._answers.get(type(one.message))
             reply = answer(one.message) if answer is not None else None
-            if reply is not None:
-                self.neighbours.send(one.to, reply)
+            if reply is None or isinstance(reply, Message):  # a response of `store` is no reply
+                continue
+            is_sent = self.neighbours.send(one.to, reply)
+            if not is_sent and self.alive and self.neighbours.is_open(one.to):
+                raise ExpectationError(f"the mailbox of {self.name} is full")
+        self._member.observe(new)
         return new
 
     def expect(
@@ -450,102 +485,87 @@ class IsolatedActor(Running):
 
         Each keyword in `fields` names a field of the message, and gives either its expected value
         or a predicate. The matching message is removed from `heard`, the list of unconsumed
-        messages; earlier messages stay there. Raises ExpectationError if no match arrives in time.
+        messages; earlier messages stay there. Raises ExpectationError if no match arrives in time,
+        and UsageError if none ever could.
         """
-        deadline = self.now + timeout
-        scanned = 0
-        while True:
-            for index in range(scanned, len(self.heard)):
-                one = self.heard[index]
-                if (to is None or one.to == to) and _matches(one.message, message_type, fields):
-                    del self.heard[index]
-                    return one.message
-            scanned = len(self.heard)
-            left = deadline - self.now
-            if left <= 0 or not self.alive:
-                if not self.hear(0.0):
-                    raise ExpectationError(
-                        self._expectation_failure(message_type, to, timeout, fields)
-                    )
-            else:
-                self.hear(min(left, self._poll_seconds))
+        self._check_sent(message_type, to)
+        return self._inbox.expect(patterns.MessagePattern(message_type, fields), to, timeout)
 
     def expect_request(
         self, kind: str, *, timeout: float = EXPECT_SECONDS, **fields: Any
     ) -> dict[str, Any]:
         """Wait until the actor proposes a request, such as a "compact", and return its fields."""
-        deadline = self.now + timeout
-        while True:
-            for request in self._requests:
-                if kind in request and all(
-                    _equals(request[kind].get(name), wanted) for name, wanted in fields.items()
-                ):
-                    self._requests.remove(request)
-                    return request[kind]  # type: ignore[no-any-return]
-            try:
-                proposal = self.expect(Propose, timeout=max(0.0, deadline - self.now))
-            except ExpectationError:
-                self._require_alive()
-                raise ExpectationError(
-                    f"{kind} {fields}: not proposed in {timeout:g} s\n"
-                    f"other requests: {json.dumps(self._requests[-SHOWN_MAX:])}"
-                ) from None
-            self._requests += requests_in(proposal.batch)
+        self._check_sent(Propose, None)
+        found: dict[str, Any] = self._inbox.expect_request(kind, fields, timeout)
+        return found
 
     def expect_no(
         self, message_type: type[Any], *, within: float, to: str | None = None, **fields: Any
     ) -> None:
-        """Raise ExpectationError if the actor sends a matching message within `within` seconds."""
-        try:
-            found = self.expect(message_type, to=to, timeout=within, **fields)
-        except ExpectationError:
-            if isinstance(self.process, VirtualProcess):  # the silence of a crash proves nothing
-                self._require_alive()
-            return
-        raise ExpectationError(f"{self.name} has sent {type(found).__name__}: {_shown(found)}")
+        """Raise ExpectationError if the actor sends a matching message in time, or has ended."""
+        self._check_sent(message_type, to)
+        self._inbox.expect_no(patterns.MessagePattern(message_type, fields), to, within)
 
-    def _expectation_failure(
-        self, message_type: type[Any], to: str | None, timeout: float, fields: dict[str, Any]
-    ) -> str:
-        wanted = ", ".join(f"{name}={value!r}" for name, value in fields.items())
-        lines = [f"{message_type.__name__}({wanted}) to {to or 'any actor'}: not in {timeout:g} s"]
-        if not self.alive:
-            lines.append(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
-        shown = self.heard[-SHOWN_MAX:]
-        lines.append("it has sent:" if shown else "it has sent nothing else")
-        lines += [f"  to {one.to}: {_shown(one.message)}" for one in shown]
-        return "\n".join(lines)
+    def _check_sent(self, message_type: type[Any], to: str | None) -> None:
+        patterns.check_sent(self.name, self.contract, self.neighbours.names, message_type, to)
+
+    # --- clients ----------------------------------------------------------------------------------
+
+    def keep_alive(self, lease: int) -> int:
+        """Renew a lease at a lessor, and return its TTL. Raises RequestError."""
+        check_among(self.name, ["lessor"], "a keep-alive cannot go to")
+        return stub_client.keep_alive(self, lease)
+
+    def call(self, request: Message, timeout: float = CALL_SECONDS) -> Any:
+        """Send a gateway one of etcd's requests, and return the response. Raises RequestError."""
+        check_among(kind(self.name), ["gateway"], "a client cannot call")
+        self._answers.setdefault(ReadIndex, self._member.confirm_read)
+        self._member.start_gateway(commits=Propose not in self._answers)
+        return stub_client.call(self, self._bound["client"][0].socket, request, timeout)
 
     # --- inspection and faults --------------------------------------------------------------------
 
     def ask(self, command: str, timeout: float = 2.0, **arguments: Any) -> dict[str, Any]:
-        """Send the actor a control command such as `stats`. Raises ControlTimeoutError."""
+        """Send a control command such as `stats`. Raises ControlTimeoutError and ObserveError."""
         if isinstance(self.process, VirtualProcess):
-            return self.process.ask(command, arguments)
-        client = ControlClient(self.run_dir / f"{self.name}.ctl")
-        try:
-            return client.ask(command, timeout, **arguments)
-        finally:
-            client.close()
+            answer = self.process.ask(command, arguments)
+        else:
+            with closing(ControlClient(self.run_dir / f"{self.name}.ctl")) as client:
+                answer = client.ask(command, timeout, **arguments)
+        if answer.keys() - {"invalid"} == {"error"}:  # statistics may have such a field too
+            raise ObserveError(answer["error"])
+        return answer
 
     def state(self) -> dict[str, Any]:
-        """Return the actor's own statistics, or {} if it does not answer."""
+        """Return the actor's own statistics. Raises ExpectationError if it does not answer."""
+        self._require_alive()
         try:
-            return self.ask("stats")
+            return self.ask("stats", EXPECT_SECONDS)
         except ControlTimeoutError:
-            return {}
+            self._require_alive()
+            raise ExpectationError(f"{self.name} does not report its state") from None
 
     def fault(self, verb: str, **arguments: Any) -> dict[str, Any]:
         """Inject a fault as `troupectl fault VERB` does. For message faults, `to` is the receiver.
 
         Raises ObserveError if the fault is rejected.
         """
+        to = (arguments.get("to") or "") if verb in EDGES else None
+        patterns.check_fault_message(self.name, self.contract, to, arguments.get("type", ""))
+        answer = self._inject(verb, arguments)
+        self._is_exit_expected |= verb in FATAL_FAULTS
+        return answer
+
+    def _inject(self, verb: str, arguments: dict[str, Any]) -> dict[str, Any]:
         if isinstance(self.process, VirtualProcess):
             if verb not in VIRTUAL_FAULTS:
                 raise ObserveError(f"the faults in virtual time are {', '.join(VIRTUAL_FAULTS)}")
-            if "error" in (answer := self.ask("fault", verb=verb, **arguments)):
-                raise ObserveError(answer["error"])
-            return answer
+            validate(verb, "", arguments | ({"to": None} if verb in EDGES else {}))
+            if sender := arguments.get("from"):
+                check_among(sender, [*self.neighbours.names, "clients"], "no sender")
+            if arguments.get("prefix"):
+                arguments["prefix"] = parse_prefix(arguments["prefix"])
+            return self.ask("fault", verb=verb, **arguments)
         if verb == "heal":  # only this actor and the disk can have faults
             return {"root": self._faults.order({"verb": verb}), self.name: self._healed()}
         to = arguments.pop("to", None)
@@ -564,6 +584,7 @@ class IsolatedActor(Running):
         """
         if name == self.name or name not in self.shm.names:
             self.neighbours.player(name)  # raises
+        patterns.check_owner(name, word)
         self.shm.set(name, cell_of(word), value)
         if name == "raft-node" and cell_of(word) in (RaftState.is_leader.cell, RaftState.term.cell):
             raft = RaftState(self.shm)  # a real raft node keeps the three in step
@@ -571,25 +592,12 @@ class IsolatedActor(Running):
 
     def metric(self, word: Slot | int) -> int:
         """Return one of the values or counters that the actor publishes in shared memory."""
+        patterns.check_owner(self.name, word)
         return self.shm.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:
         """Return the last lines of the actor's log."""
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
-
-
-def _matches(message: Any, message_type: type[Any], fields: Mapping[str, Any]) -> bool:
-    if type(message) is not message_type:
-        return False
-    return all(_equals(getattr(message, name), wanted) for name, wanted in fields.items())
-
-
-def _equals(value: Any, wanted: Any) -> bool:
-    return bool(wanted(value) if callable(wanted) else value == wanted)
-
-
-def _shown(message: Any) -> str:
-    return json.dumps(to_json(message))[:300]
 
 
 def copy_data_dir(source: Path, target: Path) -> None:

@@ -44,7 +44,9 @@ from trouped.actors.wire import kind
 from trouped.observe.member_view import ObserveError
 from trouped.policy.egress import Trust
 from trouped.supervisor.isolate.errors import ExpectationError
-from trouped.supervisor.isolate.isolated_actor import EXPECT_SECONDS, IsolatedActor
+from trouped.supervisor.isolate.isolated import EXPECT_SECONDS
+from trouped.supervisor.isolate.isolated_actor import IsolatedActor
+from trouped.transport.local.control import ControlTimeoutError
 
 
 def _slots(state: type[SharedState]) -> dict[str, Slot]:
@@ -114,7 +116,7 @@ class Script:
             "info": self._info,
             "metrics": self._metrics,
             "fault": self._fault,
-            "state": lambda _: self._show({"state": self._actor.state()}),
+            "state": lambda _: self._show({"state": self._state()}),
             "log": lambda _: self._show({"log": self._actor.log().splitlines()}),
             "wait": lambda line: self.listen(float(line["wait"])),
             "kill": lambda _: self._kill(),
@@ -224,6 +226,12 @@ class Script:
         self._actor.start()
         shown = {"started": self._actor.name, "incarnation": self._actor.incarnation}
         self._show(shown | {"data_dir": str(self._actor.data_dir)})
+
+    def _state(self) -> dict[str, Any]:
+        try:
+            return self._actor.ask("stats")
+        except ControlTimeoutError:  # a script may look at an actor that it has killed or frozen
+            return {}
 
     def _kill(self) -> None:
         self._actor.kill()

@@ -11,38 +11,45 @@ from trouped.actors.json_form import read_bytes
 from trouped.actors.messages import Propose
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.storage.read.reader import Reader
+from trouped.supervisor.isolate.requests import batch_of, response_to
 
 
 class Store:
-    """The data of an isolated actor's member. `submit` takes a batch of requests on its way."""
+    """The data of an isolated actor's member.
 
-    def __init__(self, directory: Path, submit: Callable[[bytes], None]) -> None:
+    A change returns etcd's response, or raises RequestError. `submit` takes a batch of requests on
+    its way, and returns the results that it knows; without one, a change returns None.
+    """
+
+    def __init__(self, directory: Path, submit: Callable[[bytes], list[Any]]) -> None:
         self._directory = directory
         self._submit = submit
 
-    def put(self, key: str | bytes, value: str | bytes = "", *, lease: int = 0) -> None:
+    def put(self, key: str | bytes, value: str | bytes = "", *, lease: int = 0) -> Any:
         """Store a key."""
-        self.request("put", key=key, value=value, lease=lease)
+        return self.request("put", key=key, value=value, lease=lease)
 
-    def delete(self, key: str | bytes) -> None:
+    def delete(self, key: str | bytes) -> Any:
         """Delete a key."""
-        self.request("delete_range", key=key)
+        return self.request("delete_range", key=key)
 
-    def grant(self, lease: int, *, ttl: int) -> None:
+    def grant(self, lease: int, *, ttl: int) -> Any:
         """Grant the lease with this ID for `ttl` seconds."""
-        self.request("lease_grant", ID=lease, TTL=ttl)
+        return self.request("lease_grant", ID=lease, TTL=ttl)
 
-    def revoke(self, lease: int) -> None:
+    def revoke(self, lease: int) -> Any:
         """Revoke a lease, which deletes its keys."""
-        self.request("lease_revoke", ID=lease)
+        return self.request("lease_revoke", ID=lease)
 
-    def compact(self, revision: int) -> None:
+    def compact(self, revision: int) -> Any:
         """Compact the history."""
-        self.request("compact", revision=revision)
+        return self.request("compact", revision=revision)
 
-    def request(self, kind: str, **fields: Any) -> None:
+    def request(self, kind: str, **fields: Any) -> Any:
         """Submit any request, such as a `txn`, with the fields that it has in etcd's API."""
-        self._submit(read_bytes({"batch": {"requests": [{kind: fields}]}}))
+        batch = batch_of(kind, fields)
+        results = self._submit(batch)
+        return response_to(batch, results[0], self._directory) if results else None
 
     def commit(self, proposal: Propose) -> None:
         """Apply what the actor has proposed, as if Raft had committed it."""

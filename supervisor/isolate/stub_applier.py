@@ -8,7 +8,6 @@ from typing import Any
 
 from trouped.actors.messages import (
     Applied,
-    AppliedTo,
     Apply,
     Committed,
     CompactionScheduled,
@@ -19,6 +18,7 @@ from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.machine import Machine
 from trouped.policy.volume import Volume
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
+from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.entries import apply_entry
@@ -43,15 +43,21 @@ class StubApplier:
         index = self.machine.applied_index + 1
         self.apply_entries(Apply(index, index, [1], [kind], [data]))
 
-    def apply_entries(self, message: Apply) -> AppliedTo:
-        """Apply the new ones among a raft node's entries."""
+    def apply_entries(self, message: Apply) -> list[tuple[bytes, Any]]:
+        """Apply the new ones among a raft node's entries. Return each result with its batch."""
         entries = zip(message.terms, message.types, message.datas, strict=True)
+        outcomes: list[tuple[bytes, Any]] = []
         self._store.begin()
-        for index, entry in enumerate(entries, message.first_index):
-            if index == self.machine.applied_index + 1:
-                apply_entry(self.machine, index, *entry)
+        for index, (term, kind, data) in enumerate(entries, message.first_index):
+            if index != self.machine.applied_index + 1:
+                continue
+            if kind == EntryType.NORMAL:
+                _, _, results = self.machine.apply(index, term, data)
+                outcomes += [(data, result) for result in results]
+            else:
+                apply_entry(self.machine, index, term, kind, data)
         self._commit()
-        return AppliedTo(self.machine.applied_index)
+        return outcomes
 
     def apply(self, term: int, batch: bytes) -> tuple[list[Any], list[object]]:
         """Apply a batch. Return its results, and the messages that an applier would send."""

@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.rpcs import RPCS
+from trouped.supervisor.isolate.errors import UsageError, check_among
 
 METHODS: Final[dict[type[Message], tuple[str, type[Message]]]] = {
     rpc.signature.request: (rpc.path.decode(), rpc.signature.response)
@@ -53,6 +54,9 @@ class Answer:
         """Whether the call succeeded."""
         return self.message is not None
 
+    def __bool__(self) -> bool:
+        return self.ok
+
     def __str__(self) -> str:
         return f"OK {self.message}".strip() if self.ok else f"{self.code}: {self.text}"
 
@@ -70,6 +74,8 @@ class Client:
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
+        self._unread: dict[Any, str] = {}  # the calls of `begin`, until they are awaited
+        self._callback_error: BaseException | None = None
         self._channel = grpc.insecure_channel(endpoint, options=OPTIONS)
         self._stubs: dict[type[Message], Any] = {
             request: self._channel.unary_unary(
@@ -108,15 +114,41 @@ class Client:
         If the client is not connected, the call fails at once. With `wait=True`, it waits for a
         connection instead.
         """
-        call = self._stubs[type(request)].future(request, timeout=timeout, wait_for_ready=wait)
-        return lambda: _answer_of(call)
+        call = self._stub(request).future(request, timeout=timeout, wait_for_ready=wait)
+        self._unread[call] = type(request).__name__
+
+        def await_answer() -> Answer:
+            self._unread.pop(call, None)
+            return _answer_of(call)
+
+        return await_answer
 
     def then(
         self, request: Message, done: Callable[[Answer], None], timeout: float = TIMEOUT_SECONDS
     ) -> None:
         """Send a request, and call `done` with its answer on a gRPC thread."""
-        call = self._stubs[type(request)].future(request, timeout=timeout)
-        call.add_done_callback(lambda finished: done(_answer_of(finished)))
+        call = self._stub(request).future(request, timeout=timeout)
+
+        def finish(finished: Any) -> None:
+            try:
+                done(_answer_of(finished))
+            except BaseException as error:  # gRPC only logs it
+                self._callback_error = self._callback_error or error
+                raise
+
+        call.add_done_callback(finish)
+
+    def check(self) -> None:
+        """Raise the error of a callback, or AssertionError for a failure that was never awaited."""
+        if self._callback_error is not None:
+            raise self._callback_error
+        for call, name in list(self._unread.items()):
+            if call.done() and not (answer := _answer_of(call)).ok:
+                raise AssertionError(f"a {name} failed, and the test never awaited it: {answer}")
+
+    def _stub(self, request: Message) -> Any:
+        check_among(type(request), METHODS, "no unary call takes a")
+        return self._stubs[type(request)]
 
     def answer(
         self, request: Message, timeout: float = TIMEOUT_SECONDS, *, wait: bool = False
@@ -127,6 +159,9 @@ class Client:
     def call(self, request: Message, response: type[M], timeout: float = TIMEOUT_SECONDS) -> M:
         """Send a request and return its response. Raises CallError if the call fails."""
         answer = self.answer(request, timeout)
+        _, actual = METHODS[type(request)]
+        if not issubclass(actual, response):
+            raise UsageError(f"the response is a {actual.__name__}, not a {response.__name__}")
         if not isinstance(answer.message, response):
             raise CallError(answer)
         return answer.message

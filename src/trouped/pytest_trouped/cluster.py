@@ -15,10 +15,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from trouped.actors.contracts import CONTRACTS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import TIMEOUT_SECONDS, Client
 from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.pytest_trouped.member import Member, distro_binary, freeze_all, signal_all
+from trouped.supervisor.isolate.errors import UsageError, check_among
 from trouped.supervisor.local.cluster import POLL_SECONDS, LocalCluster, LocalClusterMember
 from trouped.supervisor.local.cluster import ClusterError as ClusterError
 from trouped.supervisor.local.member import READY_SECONDS
@@ -45,6 +47,13 @@ class Network(Protocol):
 
 class ClusterMember(LocalClusterMember, Member):
     """A member of a test cluster."""
+
+    def actor(self, name: str, timeout: float = READY_SECONDS) -> int:
+        """Return an actor's pid; see LocalClusterMember. Raises UsageError for a wrong name."""
+        known = ["zygote", "gateway-0", *(one for one in CONTRACTS if one != "gateway")]
+        if not name.startswith("gateway-"):
+            check_among(name, known, "there is no actor")
+        return super().actor(name, timeout)
 
 
 class Cluster(LocalCluster[ClusterMember]):
@@ -135,6 +144,13 @@ class Cluster(LocalCluster[ClusterMember]):
         for member in self._removed:
             member.stop()
 
+    def check(self) -> None:
+        """Raise AssertionError for a crash or a failed call that the test has not noticed."""
+        for member in self.members:
+            member.check()
+        for client in self._clients.values():
+            client.check()
+
     def close_clients(self) -> None:
         """Close the clients that `client` has returned."""
         for client in self._clients.values():
@@ -157,8 +173,10 @@ class Cluster(LocalCluster[ClusterMember]):
         return [status for status in found if status is not None]
 
     def term(self) -> int:
-        """Return the highest Raft term among the members that answer."""
-        return max((status.raftTerm for status in self.statuses()), default=0)
+        """Return the highest Raft term among the members that answer. Raises ClusterError."""
+        if not (statuses := self.statuses()):
+            raise ClusterError(f"no member reports its term\n{self.log_ends()}")
+        return int(max(status.raftTerm for status in statuses))
 
     def leader(self, timeout: float = READY_SECONDS) -> ClusterMember:
         """Wait until a majority agrees on a reachable leader, and return it.
@@ -205,11 +223,14 @@ class Cluster(LocalCluster[ClusterMember]):
 
     def others(self, member: ClusterMember) -> list[ClusterMember]:
         """Return all members except `member`."""
+        if not isinstance(member, Member):
+            raise UsageError(f"{member!r} is not a member; pass one of cluster.members")
         return [other for other in self.members if other is not member]
 
     def kill_actor(self, member: ClusterMember, name: str) -> int:
         """SIGKILL one actor of a member and return its pid."""
         pid = member.actor(name)
+        member.crashes.allow_exit()
         os.kill(pid, signal.SIGKILL)
         return pid
 
@@ -217,6 +238,8 @@ class Cluster(LocalCluster[ClusterMember]):
     def frozen(self, member: ClusterMember, actor: str | None = None) -> Iterator[None]:
         """SIGSTOP a member, or one of its actors, for the duration of the `with` block."""
         if actor is None:
+            if not member.running:
+                raise UsageError(f"cannot freeze {member.name}, which does not run")
             member.freeze()
             try:
                 yield

@@ -18,6 +18,7 @@ from trouped.observe import crash
 from trouped.observe.call_traces import await_trace, traced
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import peek
+from trouped.supervisor.isolate.errors import check_among
 
 WAIT_SECONDS: Final = 30.0
 POLL_SECONDS: Final = 0.005
@@ -31,6 +32,7 @@ class Debugger:
 
     def wait_suspended(self, actor: str, timeout: float = WAIT_SECONDS) -> None:
         """Wait until an actor is suspended, as at a breakpoint. Raises TimeoutError."""
+        check_among(actor, self._view.shm.names, "there is no actor")
         _wait(partial(self._view.shm.is_suspended, actor), timeout, f"{actor} was not suspended")
 
     def peek(self, actor: str, *, values: bool = False) -> list[dict[str, Any]]:
@@ -43,6 +45,7 @@ class Debugger:
 
     def fatal_messages(self, actor: str, timeout: float = WAIT_SECONDS) -> list[dict[str, Any]]:
         """Return the messages on which an actor last crashed, once it has. Raises TimeoutError."""
+        check_among(actor, self._view.shm.names, "there is no actor")
         directory = crash.crash_directory(Path(self._view.info["data_dir"]))
 
         def reports() -> list[str]:

@@ -8,9 +8,13 @@ is invalid, or if the member was started without --enable-faults.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any, Final, TypedDict, Unpack
 
+from trouped.actors.contracts import CONTRACTS
+from trouped.actors.wire import kind
 from trouped.faults.injector import inject
+from trouped.faults.options import InvalidFaultError
 from trouped.faults.verbs import BREAK_SECONDS
 from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client_faults import (
@@ -23,6 +27,9 @@ from trouped.pytest_trouped.client_faults import (
 )
 from trouped.pytest_trouped.fault_check import CHECK
 from trouped.pytest_trouped.injected import Fault, Injected
+from trouped.supervisor.isolate.errors import UsageError, check_among
+from trouped.supervisor.isolate.isolated import FATAL_FAULTS
+from trouped.supervisor.isolate.patterns import check_fault_message
 from trouped.transport.shm.table import Cell
 
 SECONDS: Final = 10.0
@@ -47,9 +54,11 @@ class Received(Messages, total=False):
 class Faults(ClientFaults):
     """Injects faults into one member. Actors are named as in `troupectl tree`."""
 
-    def __init__(self, view: MemberView) -> None:
+    def __init__(self, view: MemberView, on_fatal: Callable[[], None] = lambda: None) -> None:
+        """`on_fatal` is called for each fault that can make the member exit."""
         super().__init__(lambda: [view])
         self._view = view
+        self._on_fatal = on_fatal
 
     # --- actors -----------------------------------------------------------------------------------
 
@@ -250,6 +259,7 @@ class Faults(ClientFaults):
 
     def incarnation(self, actor: str) -> int:
         """Return an actor's incarnation number, which increases with every restart."""
+        check_among(actor, self._view.shm.names, "there is no actor")
         return self._view.shm.get(actor, Cell.INCARNATION)
 
     def wait_restarted(self, actor: str, after: int, timeout: float = AGAIN_SECONDS) -> float:
@@ -257,6 +267,7 @@ class Faults(ClientFaults):
 
         Returns the seconds that the wait took. Raises TimeoutError.
         """
+        check_among(actor, self._view.shm.names, "there is no actor")
         began = time.monotonic()
         while True:
             sample = self._view.sample(actor)
@@ -276,6 +287,16 @@ class Faults(ClientFaults):
     ) -> Fault:
         if "sender" in arguments:
             arguments["from"] = name_of(arguments.pop("sender"))
+        actor, is_edge, to = target.partition(":")
+        if verb != "break" and (contract := CONTRACTS.get(kind(actor))):  # `break` checks itself
+            try:
+                check_fault_message(
+                    actor, contract, to if is_edge else None, arguments.get("type", "")
+                )
+            except UsageError as error:
+                raise InvalidFaultError(str(error)) from None
+        if verb in FATAL_FAULTS:
+            self._on_fatal()
         found = inject(self._view, verb, target, **parse_durations(arguments | {"for": seconds}))
         injected = Injected(found["id"], [self._view], describe(verb, target, arguments))
         if seconds is not None:  # the others happen once, and cannot miss

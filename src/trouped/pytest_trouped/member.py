@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.crash_check import CrashCheck
 from trouped.pytest_trouped.debugger import Debugger
 from trouped.pytest_trouped.fault_check import CHECK
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.local.member import (
     ENDED_SECONDS,
     PROBE_SECONDS,
+    READY_SECONDS,
     LocalMember,
     installed_binary,
 )
@@ -58,11 +61,12 @@ class Member(LocalMember):
         environ: dict[str, str] | None = None,
     ) -> None:
         super().__init__(folder, binary or trouped_binary(), flags, name, environ)
+        self.crashes = CrashCheck(self)
 
     @property
     def faults(self) -> Faults:
         """The member's fault injector. The member must have been started with --enable-faults."""
-        return Faults(self.view)
+        return Faults(self.view, self.crashes.allow_exit)
 
     @property
     def debugger(self) -> Debugger:
@@ -78,6 +82,29 @@ class Member(LocalMember):
         """Note which faults have run out, and SIGTERM the member; see LocalMember."""
         CHECK.refresh()
         return super().terminate(timeout)
+
+    def wait_ready(self, timeout: float = READY_SECONDS) -> None:
+        """Wait until the member serves; see LocalMember. A failed start is reported only here."""
+        try:
+            super().wait_ready(timeout)
+        except MemberError:
+            self.crashes.forget()
+            raise
+
+    def wait_exit(self, timeout: float = READY_SECONDS) -> int:
+        """Wait until the member exits by itself, and return its exit code. Raises MemberError."""
+        if self.process is None:
+            raise MemberError(f"{self.name} cannot exit: it was stopped, or never started")
+        try:
+            code = self.process.wait(timeout)
+        except subprocess.TimeoutExpired:
+            raise MemberError(f"{self.name} still runs after {timeout:g} s") from None
+        self.crashes.forget()
+        return code
+
+    def check(self) -> None:
+        """Raise AssertionError for a crash that the test has neither injected nor awaited."""
+        self.crashes.check()
 
     def serves(self) -> bool:
         """Return whether the member serves a linearizable Range request."""

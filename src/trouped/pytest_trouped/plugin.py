@@ -35,6 +35,8 @@ Stores = Mapping[tuple[str, bool], "Shared[Any]"]
 Logs = list[tuple[str, Callable[[], str]]]
 LOGS = pytest.StashKey[Logs]()
 """The logs to show if a test fails, each as (title, function that returns the log)."""
+CHECKS = pytest.StashKey[list[Callable[[], None]]]()
+"""Functions that raise AssertionError for a crash or a failure that the test has not noticed."""
 
 
 class IsolatedActors(Protocol):
@@ -50,6 +52,7 @@ class IsolatedActors(Protocol):
         info: Mapping[str, list[int]] | None = None,
         virtual_time: bool = False,
         actor_class: type[Actor] | None = None,
+        peers: int = 0,
     ) -> IsolatedActor:
         """Start an actor in isolation; see supervisor.isolate.isolated_actor.IsolatedActor."""
 
@@ -76,6 +79,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             _refuse_marker(f"positional argument {value!r}", meant)
         for name in sorted(mark.kwargs.keys() - KEYWORDS):
             _refuse_marker(f"unknown keyword {name!r}", name.lower())
+        if isinstance(flags := mark.kwargs.get("flags"), str):
+            pytest.fail(f"@pytest.mark.trouped: write flags=[{flags!r}]", pytrace=False)
 
 
 def _refuse_marker(argument: str, word: str) -> None:
@@ -88,10 +93,12 @@ def _refuse_marker(argument: str, word: str) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Report the test's faults that hit nothing or ran out."""
+    """Report unnoticed crashes and failures, and the faults that hit nothing or ran out."""
     __tracebackhide__ = True
     try:
         result = yield
+        for check in item.stash.get(CHECKS, []):
+            check()
     except BaseException:
         missed, expired = _take_fault_messages()  # they may explain the failure
         item.add_report_section("call", "faults", "\n".join(missed + expired))
@@ -137,6 +144,7 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
 
     Every actor that it has started is killed after the test.
     """
+    from trouped.pytest_trouped.fault_check import CHECK
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
     started: list[IsolatedActor] = []
@@ -146,6 +154,8 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
         actor = IsolatedActor(name, folder, **arguments)
         started.append(actor)
         _register_log(request, f"log of {folder.name}", actor.log)
+        _register_check(request, actor.check)
+        _register_check(request, lambda: CHECK.add_isolated(actor.run_dir))
         return actor.start()
 
     yield start
@@ -160,15 +170,17 @@ def member(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Member]:
 
     with Member(tmp_path / "member", flags=_flags(request)) as started:
         _register_log(request, "log of the member", lambda: _end(started.log))
+        _watch(request, started)
         yield started
 
 
 @pytest.fixture
-def member_client(member: Member) -> Iterator[Client]:
+def member_client(request: pytest.FixtureRequest, member: Member) -> Iterator[Client]:
     """A connection to `member`."""
     from trouped.pytest_trouped.client import Client
 
     with Client(member.endpoint) as client:
+        _register_check(request, client.check)
         yield client
 
 
@@ -179,6 +191,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
     with Cluster(tmp_path / "cluster", _size(request), flags=_flags(request)) as started:
         _register_log(request, "logs of the cluster", started.log_ends)
+        _watch(request, started)
         yield started
 
 
@@ -210,15 +223,17 @@ def shared_member(
     shared: Shared[Member] = _trouped_stores["member", bool(_marked(request))]
     found = shared.acquire(flags, lambda: Member(tmp_path_factory.mktemp("member"), flags=flags))
     _register_log(request, "log of the shared member", lambda: _end(found.log))
+    _watch(request, found)
     return found
 
 
 @pytest.fixture
-def shared_member_client(shared_member: Member) -> Iterator[Client]:
+def shared_member_client(request: pytest.FixtureRequest, shared_member: Member) -> Iterator[Client]:
     """A connection to `shared_member`."""
     from trouped.pytest_trouped.client import Client
 
     with Client(shared_member.endpoint) as client:
+        _register_check(request, client.check)
         yield client
 
 
@@ -237,11 +252,23 @@ def shared_cluster(
         (size, flags), lambda: Cluster(tmp_path_factory.mktemp("cluster"), size, flags=flags)
     )
     _register_log(request, "logs of the shared cluster", found.log_ends)
+    _watch(request, found)
     return found
 
 
 def _register_log(request: pytest.FixtureRequest, title: str, log: Callable[[], str]) -> None:
     request.node.stash.setdefault(LOGS, []).append((title, log))
+
+
+def _register_check(request: pytest.FixtureRequest, check: Callable[[], None]) -> None:
+    request.node.stash.setdefault(CHECKS, []).append(check)
+
+
+def _watch(request: pytest.FixtureRequest, store: Member | Cluster) -> None:
+    """Check a member or a cluster after the test, but not for what earlier tests have done."""
+    for one in getattr(store, "members", [store]):
+        one.crashes.forget()
+    _register_check(request, store.check)
 
 
 def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:

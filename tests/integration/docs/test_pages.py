@@ -15,6 +15,7 @@ from trouped.cli.command_table import COMMANDS
 from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
+from trouped.supervisor.isolate import messages_page
 
 PATTERNS = ("*.md", "docs/*/*.md", "*/DESIGN.md", "src/*/*/DESIGN.md", "[a-z]*/README.md")
 PAGES = sorted({path.resolve() for pattern in PATTERNS for path in ROOT.glob(pattern)})
@@ -43,6 +44,21 @@ def anchors(path: Path) -> set[str]:
 def test_the_page_of_flags_is_current() -> None:
     """If not: `make flags-page`."""
     assert (ROOT / "docs" / "reference" / "flags.md").read_text() == page()
+
+
+def test_the_page_of_messages_is_current() -> None:
+    """If not: `make messages-page`."""
+    assert (ROOT / "docs/reference/messages.md").read_text() == messages_page.page()
+
+
+def test_the_test_kits_page_shows_the_examples_that_it_names() -> None:
+    text = (ROOT / "docs/observe/test-kit.md").read_text()
+    examples = [(ROOT / name).read_text() for name in re.findall(r"`(examples/\S+)`", text)]
+
+    assert len(examples) == 5
+    for example in examples:
+        assert example.count("\n") <= 15
+        assert example.partition('"""\n')[2].lstrip() in text
 
 
 @pytest.mark.parametrize("path", PAGES, ids=by_name)

@@ -67,7 +67,7 @@ def test_an_expectation_is_limited_to_its_time_receiver_and_fields(session):
 
     for line, text in (
         ({"expect": "Propose", "seconds": 50}, r"Propose\(\) to any actor: not in 50 s"),
-        ({"expect": "Propose", "to": "applier"}, r"Propose\(\) to applier: not in 15 s"),
+        ({"expect": "LeaseTold", "to": "gateway"}, r"LeaseTold\(\) to gateway: not in 15 s"),
         ({"expect": {"Propose": {"count": 9}}}, r"Propose\(count=9\) .*\nit has sent:\n  to raft"),
         ({"expect_request": {"lease_expire": {"ID": 8}}, "seconds": 1}, "not proposed in 1 s"),
     ):
@@ -112,6 +112,7 @@ def test_the_store_deletes_keys_and_revokes_leases(session):
         ('{"metrics": {"raft-node": {"X": 1}}}', "^raft-node has no metric 'X'; .* TERM, "),
         ('{"metrics": {"root": {"X": 1}}}', "; there are none$"),
         ('{"request": "nothing"}', "nothing"),
+        ('{"expect": "Propose", "to": "applier"}', "; choose from raft-node$"),
         ('{"wait": "x"}', "'x'"),
         ('{"expect_request": {}}', "is wanted, not {}$"),
     ],

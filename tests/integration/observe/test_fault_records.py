@@ -81,7 +81,7 @@ def test_faults_of_every_kind_are_listed_with_hits_until_healed(
     pair: Cluster, m1, figure: Figure
 ) -> None:
     faults = m1.faults
-    idle = faults.drop("raft-node", "applier", message="Propose", seconds=600)
+    idle = faults.drop("raft-node", "applier", message="InstallSnapshot", seconds=600)
     slow = faults.slow("applier", 1, 600)
     faults.delay("applier", "gateway-0", ms=1, seconds=600)
     faults.fsync_slow(1, 600)

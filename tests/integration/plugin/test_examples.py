@@ -47,11 +47,12 @@ def test_the_examples_for_one_actor_pass(tmp_path: Path) -> None:
     shutil.copytree(docs.parent / "examples/actors", tmp_path, dirs_exist_ok=True)
     page = (docs / "observe/test-kit.md").read_text() + (docs.parent / "README.md").read_text()
     for number, code in enumerate(re.findall(r"^```python\n(.*?)^```", page, re.M | re.S)):
-        (tmp_path / f"test_page_{number}.py").write_text(code)
+        if not any(code in path.read_text() for path in tmp_path.glob("*.py")):
+            (tmp_path / f"test_page_{number}.py").write_text(code)
 
     code, printed = run_pytest(tmp_path)
 
-    assert (code, "10 passed" in printed) == (0, True), printed
+    assert (code, "14 passed" in printed) == (0, True), printed
 
 
 def test_a_mistake_in_the_marker_is_an_error(tmp_path: Path) -> None:

@@ -86,7 +86,7 @@ def test_faults_without_hits_are_found(member: Member, member_client: Client) ->
     member.faults.lose_response("Put", prefix="locks/", seconds="1h")
     member.faults.lose_response("Put", prefix="/locks/", seconds="1h")
     member.faults.stall_watch().unchecked()
-    member.faults.drop("lessor", message="Apply", seconds="1h")
+    member.faults.drop("lessor", message="PeerMessages", seconds="1h")
     member_client.answer(PUT, 60)
     member.faults.cancel_watch()
     member.faults.compact("typo")
@@ -98,7 +98,7 @@ def test_faults_without_hits_are_found(member: Member, member_client: Client) ->
     assert expired == []
     assert [text.partition(" hit nothing")[0] for text in missed] == [
         "the fault lose-response (method='Put', prefix='locks/')",
-        "the fault drop lessor (type='Apply')",
+        "the fault drop lessor (type='PeerMessages')",
         "the fault cancel-watch",
         "the fault compact (prefix='typo')",
     ]

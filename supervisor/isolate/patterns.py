@@ -1,0 +1,143 @@
+"""What a test expects of a message or a request. Whatever can never match raises UsageError."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import IntEnum
+from math import inf
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
+
+from trouped.actors.contracts import CONTRACTS, Contract
+from trouped.actors.json_form import CLASSES, NAMED, SHOWN, STREAM_MESSAGES, requests_in
+from trouped.actors.messages import Noise
+from trouped.actors.shared.slots import Slot
+from trouped.actors.shared.states import STATES
+from trouped.actors.wire import kind
+from trouped.base.records import field_names
+from trouped.kv.batch import Op
+from trouped.supervisor.isolate.errors import UsageError, check_among
+from trouped.supervisor.isolate.messages_page import type_name
+from trouped.supervisor.isolate.requests import batch_of
+
+
+class MessagePattern:
+    """A class of message, with a value or a predicate for some of its fields."""
+
+    def __init__(self, cls: type[Any], fields: Mapping[str, Any]) -> None:
+        self._class, self._fields = cls, fields
+        for name, wanted in fields.items():
+            check_among(name, field_names(cls), f"{cls.__name__} has no field")
+            _check_value(f"{cls.__name__}.{name}", wanted, _hints(cls).get(name, Any))
+
+    def matches(self, message: object) -> bool:
+        """Return whether a message has this class and these fields."""
+        return type(message) is self._class and all(
+            _equals(getattr(message, name), wanted) for name, wanted in self._fields.items()
+        )
+
+    def __str__(self) -> str:
+        fields = ", ".join(f"{name}={value!r}" for name, value in self._fields.items())
+        return f"{self._class.__name__}({fields})"
+
+
+class RequestPattern:
+    """A kind of proposed request, with a value or a predicate for some of its fields."""
+
+    def __init__(self, request_kind: str, fields: Mapping[str, Any]) -> None:
+        check_among(request_kind, [op.name.lower() for op in Op], "there is no request")
+        self._kind, self._fields = request_kind, dict(fields)
+        op = Op[request_kind.upper()]
+        known = list(SHOWN[op].DESCRIPTOR.fields_by_name) if op in SHOWN else NAMED.get(op, ())
+        for name, wanted in fields.items():
+            check_among(name, known, f"{request_kind} has no field")
+            if op not in SHOWN:
+                hint = list if name == "checkpoints" else int
+                _check_value(f"{request_kind}.{name}", wanted, hint)
+            elif wanted is not None and not callable(wanted):
+                # The round trip makes b"a" match "a", and 0 match a field that is left out.
+                (request,) = requests_in(batch_of(request_kind, {name: wanted}))
+                self._fields[name] = request[request_kind].get(name)
+
+    def matches(self, request: Mapping[str, Any]) -> bool:
+        """Return whether a request, given as {kind: fields}, has this kind and these fields."""
+        return self._kind in request and all(
+            _equals(request[self._kind].get(name), wanted) for name, wanted in self._fields.items()
+        )
+
+
+def check_seconds(seconds: float) -> None:
+    """Require a duration that can pass."""
+    if not 0 <= seconds < inf:
+        raise UsageError(f"cannot advance by {seconds} s; give a finite duration of at least 0")
+
+
+def check_sent(
+    actor: str, contract: Contract, stubs: Collection[str], cls: object, to: str | None
+) -> None:
+    """Require that an actor can send a class of message to the stub, or kind of stub, `to`."""
+    if cls is not Noise:
+        sent = [one for route in contract.sends.values() for one in route]
+        check_among(cls, sent, f"{actor} sends no message of the class")
+        stubs = [stub for stub in stubs if cls in contract.sends.get(kind(stub), ())]
+    if to is not None:
+        check_among(to, [*map(kind, stubs), *stubs], f"{actor} never sends {type_name(cls)} to")
+
+
+def check_fault_message(actor: str, contract: Contract, to: str | None, name: str) -> None:
+    """Require that a fault can meet the message `name`, if that is one between actors.
+
+    The fault is in the actor's handlers if `to` is None, and else on its way to `to`, or to all.
+    """
+    if name not in CLASSES or name in (*STREAM_MESSAGES, Noise.__name__):
+        return
+    routes = contract.receives if to is None else contract.sends
+    if to and kind(to) in contract.neighbours:
+        routes = {to: routes.get(kind(to), ())}
+    action = "receives" if to is None else f"sends {to}".strip()
+    known = [cls for route in routes.values() for cls in route]
+    check_among(CLASSES[name], known, f"{actor} {action} no")
+
+
+def check_owner(actor: str, word: Slot | int) -> None:
+    """Require that a slot or a counter is not one of another kind of actor."""
+    owners = [state.owner for state in STATES if any(word is s for s in state.slots().values())]
+    if isinstance(word, IntEnum):
+        prefix = type(word).__name__.removesuffix("Metric").lower()
+        owners = [name for name in CONTRACTS if name.startswith(prefix)]
+    if owners:
+        check_among(kind(actor), owners, "this value does not belong to")
+
+
+def _hints(cls: type[Any]) -> dict[str, Any]:
+    try:
+        return get_type_hints(cls)
+    except NameError:  # a user's annotation names a local class, so the types are unknown
+        return {}
+
+
+def _check_value(field: str, wanted: object, hint: Any) -> None:
+    if not (callable(wanted) or _can_equal(wanted, hint)):
+        raise UsageError(f"{field} is of type {type_name(hint)}, so it never equals {wanted!r}")
+
+
+def _can_equal(value: object, hint: Any) -> bool:
+    origin, inner = get_origin(hint) or hint, get_args(hint)
+    if origin in (Union, UnionType):
+        return any(_can_equal(value, one) for one in inner)
+    if callable(value):  # a predicate applies only to a whole field
+        return False
+    if not isinstance(value, int | float | str | bytes | list | tuple | set | dict | None):
+        return True  # it may define its own equality, as pytest.approx does
+    if origin is list:
+        item = inner[0] if inner else Any
+        return isinstance(value, list) and all(_can_equal(one, item) for one in value)
+    if origin is bool:
+        return value in (False, True)
+    if origin in (int, float):
+        return isinstance(value, int | float) and (origin is float or value % 1 == 0)
+    return origin not in (str, bytes, type(None)) or isinstance(value, origin)
+
+
+def _equals(value: Any, wanted: Any) -> bool:
+    return bool(wanted(value) if callable(wanted) else value == wanted)

@@ -1,0 +1,95 @@
+"""The plugin fails a test for the crashes and failed calls that the test has not noticed."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.plugin.user import run_pytest
+from trouped.pytest_trouped.client import Answer
+from trouped.pytest_trouped.cluster import Cluster, ClusterError
+from trouped.pytest_trouped.member import Member
+from trouped.supervisor.isolate.errors import UsageError
+from trouped.supervisor.tree import CORE_ACTORS
+
+TESTS = """
+import os, signal, time
+from trouped.actors.messages import Apply
+from trouped.etcdpb import rpc_pb2 as pb
+
+def check_until_it_fails(checked):
+    for _ in range(6000):
+        try:
+            checked.check()
+        except AssertionError:
+            return
+        time.sleep(0.01)
+
+def test_last_message(isolated_actor):
+    isolated_actor("lessor", virtual_time=True).send("raft-node", Apply(0, 0, [], [], []))
+
+def test_unawaited(shared_member_client):
+    shared_member_client.begin(pb.PutRequest())
+    check_until_it_fails(shared_member_client)
+
+def test_callback(shared_member_client):
+    def done(answer):
+        assert answer
+    shared_member_client.then(pb.PutRequest(), done)
+    check_until_it_fails(shared_member_client)
+
+def test_crash(shared_member):
+    os.kill(shared_member.actors()["lessor"], signal.SIGABRT)
+    check_until_it_fails(shared_member)
+
+def test_injected(shared_member):
+    before = shared_member.faults.incarnation("applier")
+    shared_member.faults.crash("applier")
+    shared_member.faults.wait_restarted("applier", before)
+"""
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_unnoticed_failures_fail_their_own_test(tmp_path):
+    (tmp_path / "test_it.py").write_text(TESTS)
+
+    _, printed = run_pytest(tmp_path, "-rp")
+
+    assert "4 failed, 1 passed" in printed, printed
+    assert "PASSED test_it.py::test_injected" in printed
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_exit_code_names_the_actor_whose_restarts_ran_out(member):
+    (applier,) = (spec for spec in CORE_ACTORS if spec.name == "applier")
+    member.faults.crash_at_start("applier")
+
+    assert member.wait_exit() == applier.exit_code
+
+
+def test_a_crash_counts_unless_it_is_injected_or_earlier(tmp_path):
+    member = Member(tmp_path)
+    member.log_path.write_text("actor crashed: InjectedFaultError\n")
+    member.check()
+
+    member.log_path.write_text("actor crashed: KeyError\n")
+    with pytest.raises(AssertionError, match="KeyError"):
+        member.check()
+    member.crashes.forget()
+    member.check()
+
+
+def test_a_cluster_gives_no_answer_that_means_nothing(tmp_path):
+    cluster = Cluster(tmp_path)
+
+    with pytest.raises(UsageError, match="'m1' is not a member"):
+        cluster.leads_without("m1")
+    with pytest.raises(UsageError, match=r"'raft'; choose from .*raft-node"):
+        cluster.kill_actor(cluster.members[0], "raft")
+    with pytest.raises(ClusterError, match="no member reports its term"):
+        cluster.term()
+
+
+def test_a_failed_answer_is_false():
+    assert not Answer("UNAVAILABLE", "etcdserver: no leader", None)
