@@ -11,7 +11,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from unittest.mock import ANY
 
@@ -289,6 +289,7 @@ class FakeActor:
     """A fake actor that faults can be injected into."""
 
     def __init__(self) -> None:
+        self.context = SimpleNamespace(data_dir=None)
         self.links: Any = self
         self.observer: Any = self
         self.fault: Any = None
