@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     )
 
 WINDOW_SECONDS: Final = 10
+ENDED_FAULT_SECONDS: Final = WINDOW_SECONDS + 3
+"""For how long a fault can show in the samples of any process."""
 CGROUP_SECONDS: Final = 5
 ELECTIONS_SECONDS: Final = 60
 _WITHHELD: Final = ("initial-cluster-token", "audit-log-prefix")
@@ -158,6 +160,7 @@ class SupervisorVitals:
             "certificates": self._certificates(),
             "flags": self._shared_flags(),
             "faults": self._faults(),
+            "ended_faults": self._ended_faults(),
         }
 
     def settings(self) -> dict[str, Any]:
@@ -270,6 +273,18 @@ class SupervisorVitals:
             }
             for fault in faults
         ]
+
+    def _ended_faults(self) -> list[str]:
+        if not self._config.enable_faults:
+            return []
+        from trouped.transport.local import fault_ledger
+
+        try:
+            records, now = fault_ledger.read(self._run_dir), time.monotonic()
+        except OSError as error:
+            raise RuntimeError(f"cannot read the member's faults: {error}") from None
+        ended = [one for one in records if 0 <= now - one.until < ENDED_FAULT_SECONDS]
+        return list(dict.fromkeys(f"{one.verb} {one.target}".strip() for one in ended))
 
     def _metric(self, actor: str, slot: int) -> int:
         return self._shm.get(actor, Cell.METRICS + slot)

@@ -1,6 +1,6 @@
 """A gateway's part of its member's vitals: its calls and watchers, and facts from the database.
 
-The gateway takes a sample once a second, so a request costs nothing more. The control thread
+The gateway takes a sample once a second, so a success costs nothing more. The control thread
 computes the vitals from those samples when it is asked. observe/vitals.py lists all fields.
 """
 
@@ -10,6 +10,7 @@ from collections import Counter, deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from trouped.actors.gateway.client_errors import WINDOW_SECONDS, ClientErrors
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.listeners import Listeners
@@ -24,7 +25,6 @@ from trouped.net.grpc.connection import Method
 if TYPE_CHECKING:
     from trouped.observe.health.schema import MemberVitals, Migration, QueuedWrites
 
-WINDOW_SECONDS: Final = 10
 GROWTH_SECONDS: Final = 60
 QUEUED_SAMPLES: Final = 3
 CLIENTS_MAX: Final = 10
@@ -63,6 +63,10 @@ class GatewayVitals:
         self._methods = {path: method for path, method in methods.items() if method.is_unary}
         self._hub, self._watch = watches.hub, watches.watch
         self._hot = hot
+        self._errors = ClientErrors(hot.client_of)
+        self._watch.on_lost = self._errors.add
+        for method in methods.values():
+            method.on_error = self._errors.add
         self._listeners = listeners
         first = _Sample(now, {}, self._hub.revision, False, {}, {}, 0)
         self._samples = deque([first], maxlen=WINDOW_SECONDS + 1)
@@ -124,6 +128,7 @@ class GatewayVitals:
         return {
             "age_seconds": now - samples[-1].taken,
             "calls": _calls(first, last),
+            "errors": self._errors.read(now),
             "expired": {
                 _name(path): count - first.expired.get(path, 0)
                 for path, count in last.expired.items()

@@ -206,9 +206,11 @@ class HotSampler:
         has_users = self._guard.on
         clients = Counter((self._user(call) if has_users else "", call.peer) for call in calls)
         for (user, peer), count in clients.items():
-            host, _, port = peer.rpartition(":")
-            client = user, host if port.isdigit() else peer
-            self._counts.add_request(client, weight, count, writes=writes)
+            self._counts.add_request((user, _host(peer)), weight, count, writes=writes)
+
+    def client_of(self, call: Call) -> tuple[str, str]:
+        """Return the user and the host by which reports name a call's client."""
+        return self._user(call) if self._guard.on else "", _host(call.peer)
 
     def _user(self, call: Any) -> str:
         caller = self._guard.known(call) if call.identity is None else call.identity.caller
@@ -221,6 +223,11 @@ class HotSampler:
     def recent_clients(self) -> list[tuple[str, str, float]]:
         """Return (user, address, requests per second) of the busiest. Any thread may call this."""
         return self._counts.recent_clients(self._loop.time())
+
+
+def _host(peer: str) -> str:
+    host, _, port = peer.rpartition(":")
+    return host if port.isdigit() else peer
 
 
 def _parsed(message_type: Any, requests: list[bytes]) -> list[Any]:

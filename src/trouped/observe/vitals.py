@@ -10,7 +10,7 @@ Each process reports what it knows. A part is missing if no process that has it 
       catch_up                        how far a catch-up has come, and the time left
       raft_heard                      the peers whose raft nodes have just been heard
       pace                            latencies, and what the actors wait for
-      disk, volumes, cgroup, backup, certificates, flags, faults
+      disk, volumes, cgroup, backup, certificates, flags, faults, ended_faults
     from the gateways (actors/gateway/vitals.py)
       requests, failed_connections, clients, queued, watchers, slow_watchers
       space, alarms, learners, unstarted, migration
@@ -20,15 +20,16 @@ Each process reports what it knows. A part is missing if no process that has it 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import Any, Final
 
-from trouped.observe.health.schema import MemberVitals
+from trouped.observe.health.schema import ClientError, MemberVitals
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_all
 
 ANSWER_SECONDS: Final = 1.0
 """Only a process that can run is awaited, so this matters only if it is short of CPU."""
+ERRORS_MAX: Final = 32
 _LINK_FIELDS: Final = (
     "last_seen_seconds",
     "round_trip_min_us",
@@ -97,6 +98,7 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
                 for (method, code), count in ended.most_common()
                 if code != "OK"
             ],
+            "errors": client_errors(reports),
             "expired": dict(+expired),
             "waiting_seconds": max(report.get("waiting_seconds", 0) for report in reports),
         },
@@ -109,3 +111,18 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
         "watchers": dict(watchers),
         "slow_watchers": max(slow, key=lambda one: one["seconds"], default=None),
     }
+
+
+def client_errors(reports: list[dict[str, Any]]) -> list[ClientError]:
+    """Add up the errors of all gateways, because a client that reconnects moves between them."""
+    by_second: dict[tuple[str, ...], Counter[int]] = defaultdict(Counter)
+    for report in reports:
+        for error, second, count in report.get("errors", ()):
+            by_second[tuple(error)][second] += count
+    errors = [
+        ClientError(
+            method=method, code=code, text=text, client=client, count=of.total(), seconds=len(of)
+        )
+        for (method, code, text, client), of in by_second.items()
+    ]
+    return sorted(errors, key=lambda one: (-one["seconds"], -one["count"]))[:ERRORS_MAX]

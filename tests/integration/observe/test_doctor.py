@@ -9,7 +9,8 @@ import stat
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,8 @@ from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
+from trouped.kv.errors import COMPACTED
+from trouped.observe.vitals import vitals
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port
 
@@ -93,6 +96,26 @@ def test_bundle_has_details_but_no_keys_values_or_secrets(member: Member, tmp_pa
                 assert form not in text
         assert stat.S_IMODE((tmp_path / "bundle").stat().st_mode) == 0o600
     member.faults.heal()
+    eventually(lambda: "delay-calls" in vitals(member.view).get("ended_faults", ()), "it has ended")
+
+
+@pytest.mark.slow
+def test_failed_calls_and_lost_watches_are_quoted_with_their_client(member: Member) -> None:
+    with Client(member.endpoint) as client:
+        client.put(KEY, VALUE)
+        revision = client.call(pb.PutRequest(key=KEY), pb.PutResponse).header.revision
+        client.call(pb.CompactionRequest(revision=revision), pb.CompactionResponse)
+    watch = {"create_request": {"key": "YQ==", "start_revision": 1}}
+
+    def are_both_quoted() -> bool:
+        for path, body in (("watch", watch), ("kv/range", {"key": "YQ==", "revision": 1})):
+            with closing(HTTPConnection(member.endpoint)) as link:
+                link.request("POST", f"/v3/{path}", json.dumps(body))
+                assert any(b"compact" in line for line in link.getresponse())
+        findings = doctor(f"--run-dir={member.view.run_dir}")["findings"]
+        return sum(f'127.0.0.1 got "{COMPACTED.text}"' in one["cause"] for one in findings) == 2
+
+    eventually(are_both_quoted, "both errors are findings")
 
 
 def test_no_answer_is_critical(tmp_path: Path) -> None:

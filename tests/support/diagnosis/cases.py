@@ -564,7 +564,7 @@ def failing_requests(lab: Lab) -> Steps:
     cluster = lab.cluster()
     client, request = cluster.client(cluster.members[1]), pb.PutRequest(key=bytes(3 * MIB))
     with repeating(lambda: client.answer(request), 0.3):
-        yield "m2", "ResourceExhausted"
+        yield "m2", '127.0.0.1 got "grpc: received message larger than max"'
 
 
 @case("a watcher's client stops reading", Kind.WATCHERS_SLOW)

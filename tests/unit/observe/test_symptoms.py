@@ -228,3 +228,29 @@ def test_member_of_release_0_4_is_judged_and_called_partly_unchecked(three: Figu
     assert three.findings() == ["warning disk-slow m3"]
     assert "retransmissions of m3" in " ".join(three.report()["unchecked"])
     assert "retransmissions of m1 and m2" in " ".join(three.report()["checked"])
+
+
+def test_ended_suspension_is_reported_only_as_the_cause_of_its_symptoms(three: Figures) -> None:
+    three.vitals("m2")["ended_faults"] = ["suspend applier"]
+    three.pace("m2")["actors"]["applier"]["blocked"] = 0.9
+    assert three.findings() == []
+    assert {member["severity"] for member in three.report()["members"]} == {"ok"}
+
+    three.pace("m2")["recent"].update(write=2, applier=2)
+    assert three.findings() == ["warning fault-ended m2"]
+
+
+@pytest.mark.parametrize(
+    ("cause", "other"),
+    [
+        (Kind.BACKUP_STALE, Kind.REQUESTS_SLOW),
+        (Kind.QUOTA_EXCEEDED, Kind.DISK_SLOW),
+        (Kind.CONNECTIONS_REJECTED, Kind.REQUESTS_FAILING),
+        (Kind.DISK_SLOW, Kind.LINK_LOSSY),
+        (Kind.ACTOR_SUSPENDED, Kind.CPU_SHORTAGE),
+    ],
+)
+def test_fault_explains_only_what_it_can_produce(three: Figures, cause: Kind, other: Kind) -> None:
+    both = [Finding(kind, Severity.CRITICAL, "m1", "", "", "", "") for kind in (cause, other)]
+
+    assert len(judged(three.overview(), both)["findings"]) == 2

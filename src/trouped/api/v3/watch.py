@@ -121,6 +121,8 @@ class WatchService:
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
         self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
         """Called with the key and range end of a watcher that lacks or loses its permission."""
+        self.on_lost: Callable[[Call, int, str], None] = lambda *_: None
+        """Called with the code and text of the error for which a watcher is refused or ended."""
         self.may_create = may_create
         """Whether the member trusts its data enough for a new watcher."""
         self.new_stream: Callable[[WatchService, Call], WatchStream] = WatchStream
@@ -339,30 +341,31 @@ class WatchStream:
                 self._hub.remove(watcher)
                 range_end = b"" if watcher.end == watcher.key + b"\0" else watcher.end or b"\0"
                 self._service.on_denied(self.call, (watcher.key, range_end), status)
+                self._service.on_lost(self.call, status.code, status.text)
                 ended = WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason)
                 self._send_control(self._hub.revision, ended)
 
     def _create(self, request: WatchCreateRequest) -> None:
         if not self._service.may_create():
-            self._refuse(CORRUPT.text)
+            self._refuse(CORRUPT.code, CORRUPT.text)
             return
         if request.start_revision < 0:
-            self._refuse(COMPACTED.text)
+            self._refuse(COMPACTED.code, COMPACTED.text)
             return
         try:
             self._check_permission(request)
         except EtcdError as error:
             self._service.on_denied(self.call, (request.key, request.range_end), error.status)
-            self._refuse(_reason(error.status))
+            self._refuse(error.status.code, error.status.text, _reason(error.status))
             return
         try:
             interval = watched_range(request.key, request.range_end)
         except EmptyRangeError as error:
-            self._refuse(str(error))
+            self._refuse(Code.INVALID_ARGUMENT, str(error))
             return
         watch_id = request.watch_id or self._free_id()
         if watch_id in self._watchers:
-            self._refuse(DUPLICATE_ID)
+            self._refuse(Code.INVALID_ARGUMENT, DUPLICATE_ID)
             return
         options = PREV_KV if request.prev_kv else 0
         for chosen in request.filters:
@@ -390,7 +393,9 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, code: Code, text: str, reason: str = "") -> None:
+        self._service.on_lost(self.call, code, text)
+        reason = reason or text
         self._send_control(
             self._hub.revision_now(),
             WatchResponse(watch_id=INVALID_ID, created=True, canceled=True, cancel_reason=reason),
@@ -452,6 +457,7 @@ class WatchStream:
 
     def compacted(self, watcher: Watcher, compact_revision: int, reason: str = "") -> None:
         """Cancel a watcher because the revisions that it needs have been compacted."""
+        self._service.on_lost(self.call, COMPACTED.code, reason or COMPACTED.text)
         self._watchers[watcher.id] = None
         self._live -= 1
         self._send_control(

@@ -86,6 +86,7 @@ class Method:
 
     An observer, such as the audit log, may set two callbacks. One of them is called when a call
     ends: `on_reply(call, response)` for a unary response, and else `on_finish(call, code, text)`.
+    `on_error` is like `on_finish`, but is called only if the code is not OK.
 
     `times` has (seconds, began, read_at) for the calls that have ended, if its owner has made room
     in it. `traced`, if set, takes the place of the handler for calls with TRACE_HEADER.
@@ -98,6 +99,7 @@ class Method:
         "is_unary",
         "kind",
         "message",
+        "on_error",
         "on_finish",
         "on_reply",
         "opened",
@@ -124,6 +126,7 @@ class Method:
         self.opened = opened
         self.on_reply: Callable[[Call, Payload], None] | None = None
         self.on_finish: Callable[[Call, int, str], None] | None = None
+        self.on_error: Callable[[Call, int, str], None] | None = None
         self.traced: Callable[[Call, bytes], None] | None = None
         self.times: deque[tuple[float, float, float]] = _NOT_TIMED
         self.operation = 0
@@ -396,6 +399,8 @@ class Call:
         self.closed = True
         method = self.method
         method.handled[code] += 1
+        if code and method.on_error is not None:
+            method.on_error(self, code, text)
         if method.on_finish is not None:
             method.on_finish(self, code, text)
         method.times.append((env.monotonic() - self.began, self.began, self.read_at))

@@ -75,7 +75,7 @@ def _syncs(member: Member, limit: float) -> Iterator[Finding]:
 
 def _blocked(member: Member, limit: float) -> Iterator[Finding]:
     """Find actors that neither work nor wait for input. Clients notice that at any load."""
-    if member.vitals.get("faults"):  # these block actors on purpose, and have their own finding
+    if member.had_faults:  # these block actors on purpose, and have their own finding
         return
     for actor, shares in member.pace["actors"].items():
         # A healthy actor waits for its disk too, and on a busy host the kernel's I/O lacks a core.
@@ -162,7 +162,7 @@ def _stage(members: list[Member], limit: float) -> list[Finding]:
     """Name the actor whose messages have slowed down most, if that explains the delay."""
     stages = [(one, actor) for one in members for actor in one.pace["actors"]]
     slowest = max(stages, key=lambda stage: _excess(*stage), default=None)
-    if not slowest or _excess(*slowest) < limit or slowest[0].vitals.get("faults"):
+    if not slowest or _excess(*slowest) < limit or slowest[0].had_faults:
         return []
     member, actor = slowest
     return [_slow_actor(member, actor, f"takes {seconds(member.pace['recent'][actor])} a message")]

@@ -1,4 +1,4 @@
-"""Rules about clients: failing requests and connections, slow watchers, and a dominant client."""
+"""Rules about clients: failing connections, slow watchers, and a dominant client."""
 
 from __future__ import annotations
 
@@ -8,20 +8,8 @@ from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
-from trouped.observe.units import counted, seconds
+from trouped.observe.units import counted
 
-SERVER_CODES: Final = frozenset(
-    ("Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss")
-)
-TIMEOUTS: Final = ("DeadlineExceeded", "Canceled")
-ORDINARY: Final = {"Lock": TIMEOUTS, "Campaign": TIMEOUTS, "Leader": ("Unknown",)}
-"""Not failures: a client has stopped waiting for its turn, or an election has no leader."""
-SERVER_FAILURES: Final = 3, 0.05
-CLIENT_FAILURES: Final = 10, 0.5
-"""The least number of failures, and their least share of a method's calls.
-
-The other codes, such as NotFound, are answers that correct clients get too.
-"""
 FAILED_CONNECTIONS_MIN: Final = 3
 SLOW_WATCHER_SECONDS: Final = 5.0
 DOMINANT_SHARE: Final = 0.8
@@ -33,32 +21,7 @@ CLIENT_PER_SECOND: Final = 5
 
 def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the clients of a member that has answered."""
-    name, requests = member.name, member.vitals.get("requests", {})
-    for failed in requests.get("failed", ()):
-        method, code, count = failed["method"], failed["code"], failed["count"]
-        # Most timeouts arrive as Canceled, but so do the last calls of a client that exits.
-        timeouts = min(count, requests.get("expired", {}).get(method, 0)) if code in TIMEOUTS else 0
-        is_most = 2 * count >= failed["of"]
-        is_ours = code in SERVER_CODES or timeouts or (code in TIMEOUTS and is_most)
-        least, share = SERVER_FAILURES if is_ours else CLIENT_FAILURES
-        is_frequent = count >= max(least, share * failed["of"]) or timeouts >= least
-        if is_frequent and code not in ORDINARY.get(method, ()):
-            is_outage = is_most and code != "ResourceExhausted"  # which a client can provoke
-            severity = Severity.CRITICAL if is_outage else Severity.WARNING
-            which = "Requests" if is_ours and is_outage else f"{method} requests"
-            yield Finding(
-                Kind.REQUESTS_FAILING,
-                severity if is_ours else Severity.INFO,
-                name,
-                brief=f"{method} fails",
-                effect=f"{which} through {name} fail",
-                cause=f"{count} of {failed['of']} {method} calls to {name} ended with {code} in "
-                f"the last {seconds(requests['seconds'])}",
-                remedy="See the error in the client's log, and `troupectl explain` there."
-                if is_ours
-                else "Look up the error in the client's log. `troupectl hot` lists the clients.",
-                is_misconfiguration=code == "ResourceExhausted" and not member.vitals["alarms"],
-            )
+    name = member.name
     refused = member.vitals.get("failed_connections")
     if refused and refused["count"] >= FAILED_CONNECTIONS_MIN:
         effect = f"Some clients cannot use {name}"

@@ -32,8 +32,24 @@ def check(member: Member) -> Iterator[Finding]:
             brief="fault injected",
             effect=f"Requests through {member.name} may be slow or fail",
             cause=f"{member.name} has injected faults: {listed(shown)}",
-            remedy="Run `troupectl fault heal` there, or wait for the faults to end.",
+            remedy="Run `troupectl heal` there, or wait for the faults to end.",
         )
+
+
+def ended_faults(cluster: Cluster) -> Iterator[Finding]:
+    """Yield the injected faults that are over, but may still show in the figures."""
+    for member in cluster.answering:
+        if ended := member.vitals.get("ended_faults"):
+            yield Finding(
+                Kind.FAULT_ENDED,
+                Severity.WARNING,
+                member.name,
+                brief="fault ended",
+                effect=f"Requests through {member.name} were slow or failed",
+                cause=f"{member.name} had injected faults until a few seconds ago: "
+                + listed(ended[-FAULTS_SHOWN:]),
+                remedy="Wait. The figures cover about the last 10 s.",
+            )
 
 
 def _certificates(member: Member) -> Iterator[Finding]:

@@ -87,6 +87,7 @@ class Kind(Enum):
     CLOCK_DIFFERS = "clock-differs", "start/guarantees.md#fault-model"
     WATCHERS_SLOW = "watchers-slow", "observe/observing.md#fields-of-troupectl-state-gateway-n"
     FAULT_INJECTED = "fault-injected", _FAULTS, Role.FAULT
+    FAULT_ENDED = "fault-ended", _FAULTS, Role.FAULT
     CONNECTIONS_REJECTED = "connections-rejected", "observe/diagnosis.md#findings", Role.FAULT
     CPU_SHORTAGE = "cpu-shortage", "observe/diagnosis.md#slow-requests", Role.IMPAIRMENT
     BACKUP_STALE = "backup-stale", "operate/backup.md#when-the-destination-fails"
@@ -138,6 +139,8 @@ class Finding:
     """Whether the finding is about an actor for which no request waits."""
     is_misconfiguration: bool = False
     """Whether the finding is about a setting or limit, which no slowness can explain."""
+    possible_causes: frozenset[Kind] | None = None
+    """The only kinds of fault that can explain it, if its evidence narrows them down."""
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
     progress: CatchUp | None = None

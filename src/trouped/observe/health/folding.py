@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -9,6 +10,19 @@ from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.members import Cluster
 
 _LATE_ANSWERS: Final = Kind.ENDPOINT_FAILS, Kind.FIGURES_MISSING
+_OUTAGES: Final = Kind.LINK_DOWN, Kind.LINK_ONE_WAY, Kind.LINK_FLAPPING
+_SYMPTOMS: Final = frozenset(kind for kind in Kind if kind.role is Role.SYMPTOM)
+_ONLY_EFFECTS: Final[dict[Kind, Collection[Kind]]] = {
+    Kind.BACKUP_FAILING: (),
+    Kind.BACKUP_STALE: (),
+    Kind.CERTIFICATE: (*_SYMPTOMS, *_LATE_ANSWERS, *_OUTAGES),
+    Kind.CONNECTIONS_REJECTED: (Kind.PROBE_FAILS, Kind.ENDPOINT_FAILS),
+    Kind.DISK_SLOW: frozenset(Kind) - {*_OUTAGES, Kind.LINK_LOSSY},
+    Kind.FAULT_ENDED: _SYMPTOMS - {Kind.PROBE_FAILS},
+    Kind.QUOTA_EXCEEDED: (Kind.REQUESTS_FAILING,),
+}
+"""All that these faults can produce. The others can delay or stop any part of a member."""
+_ONLY_CAUSES: Final = {Kind.CPU_SHORTAGE: (Kind.CPU_THROTTLED, Kind.MEMORY_LOW, Kind.CRASH_LOOP)}
 
 
 def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
@@ -23,17 +37,23 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
 
     roots: list[Finding] = []
     for finding in sorted(findings, key=causes_first):
-        suspects = [one for one in roots if _may_explain(one, finding)]
+        suspects = [one for one in roots if _can_produce(one, finding)]
         causes = [one for one in suspects if _explains_locally(one, finding)]
         causes += [one for one in suspects if _explains_elsewhere(cluster, one, finding)]
         if causes:
             roots[roots.index(causes[0])] = _with_symptom(causes[0], finding)
         else:
             roots.append(finding)
+    roots = [one for one in roots if one.symptoms or one.kind is not Kind.FAULT_ENDED]
     return sorted(roots, key=lambda finding: list(Severity).index(finding.severity))
 
 
-def _may_explain(cause: Finding, other: Finding) -> bool:
+def _can_produce(cause: Finding, other: Finding) -> bool:
+    causes = other.possible_causes
+    if cause.kind not in (_ONLY_CAUSES.get(other.kind, Kind) if causes is None else causes):
+        return False
+    if other.kind not in _ONLY_EFFECTS.get(cause.kind, Kind):
+        return False
     if cause.is_background:
         return other.is_background
     if cause.kind.role is Role.NOTICE:
@@ -45,8 +65,6 @@ def _explains_locally(cause: Finding, other: Finding) -> bool:
     """Return whether a finding explains another about the same member, or about its links."""
     if not cause.member or cause.member not in (other.member, other.peer):
         return False
-    if cause.kind is Kind.CONNECTIONS_REJECTED:  # which slows nothing down
-        return other.kind in (Kind.REQUESTS_FAILING, Kind.PROBE_FAILS, Kind.ENDPOINT_FAILS)
     if (
         other.kind
         in (Kind.ACTOR_SUSPENDED, Kind.ACTOR_FROZEN, Kind.ACTOR_STUCK, Kind.MEMBER_STARTING)

@@ -85,6 +85,11 @@ class Member:
         return sum(shares[state] for shares in self.pace["actors"].values())
 
     @property
+    def had_faults(self) -> bool:
+        """Whether its figures cover a time with an injected fault or a breakpoint."""
+        return bool(self.vitals.get("faults") or self.vitals.get("ended_faults"))
+
+    @property
     def is_starved(self) -> bool:
         """Whether the actors wait for a core much longer than their own load can explain."""
         least = max(STARVED_SHARE, STARVED_FACTOR * self.time_share("running"))

@@ -10,6 +10,7 @@ from trouped.observe.health import (
     configuration,
     consensus,
     divergence,
+    errors,
     latency,
     network,
     processes,
@@ -41,7 +42,7 @@ def diagnose(cluster: Cluster) -> list[Finding]:
 
 def diagnose_member(member: Member) -> Iterator[Finding]:
     """Yield the findings that a member's own figures prove."""
-    for rules in (processes, storage, clients, configuration):
+    for rules in (processes, storage, errors, clients, configuration):
         yield from rules.check(member)
     sources = {"supervisor": "disk", "gateways": "alarms"}
     silent = [source for source, part in sources.items() if part not in member.vitals]
@@ -71,7 +72,7 @@ def judged(
     cluster = Cluster(overview["members"], overview.get("rivals", ()))
     members = cluster.members
     found = [*(diagnose(cluster) if members else ()), *more]
-    findings = folded(cluster, found)
+    findings = folded(cluster, [*found, *configuration.ended_faults(cluster)])
     disabled = {finding.member for finding in found if finding.disables}
     return overview | {
         "verdict": _verdict(findings, len(members)),

@@ -124,7 +124,7 @@ def _stall(member: Member, actor: ActorFigures) -> Finding | None:
         cause = f"{member.name}'s {name} is suspended by a fault or a breakpoint"
         if actor["mailbox_depth"]:
             cause += f", and {_unhandled(member, actor)}"
-        remedy = f"Run `troupectl fault resume {name}` there, or wait until the suspension expires."
+        remedy = f"Run `troupectl resume {name}` there, or wait until the suspension expires."
         return _outage(member, name, Kind.ACTOR_SUSPENDED, f"{name} suspended", cause, remedy)
     # The start of a sync stays in shared memory until the next raft node has replayed its log.
     is_current = actor["state"] == "running" or _watchdog_kill(member, name) is not None
@@ -175,6 +175,8 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
         return None
     cause = f"{member.name}'s {name} {cause}{_WAITS_FOR.get(actor.get('process_state', ''), '')}"
     remedy = f"See `troupectl peek {name}`. `strace -fTy -p {actor['pid']}` shows what it awaits."
+    if any(fault["target"] == name for fault in member.vitals.get("faults", ())):
+        remedy = "Run `troupectl heal` there, because this actor has an injected fault."
     return _outage(member, name, Kind.ACTOR_STUCK, f"{name} stuck", cause, remedy)
 
 

@@ -218,12 +218,28 @@ class FailedCalls(TypedDict):
     of: int
 
 
+class ClientError(TypedDict):
+    """An error that one client has got `count` times, in so many different `seconds`.
+
+    `text` is empty if it might repeat a part of the request.
+    """
+
+    method: str
+    code: str
+    text: str
+    client: str
+    count: int
+    seconds: int
+
+
 class Requests(TypedDict):
     """The unary calls that ended in the last `seconds`."""
 
     seconds: float
     total: int
     failed: list[FailedCalls]
+    errors: NotRequired[list[ClientError]]
+    """The most persistent first. These include streams, and watchers that the server ended."""
     expired: NotRequired[dict[str, int]]
     """By method, the calls that reached their deadline, whichever side ended them."""
     waiting_seconds: NotRequired[float]
@@ -351,6 +367,8 @@ class MemberVitals(TypedDict, total=False):
     certificates: list[Certificate]
     flags: dict[str, str | float]
     faults: list[InjectedFault]
+    ended_faults: list[str]
+    """The verb and target of each fault that has ended within the time that the figures cover."""
     pace: Pace
     requests: Requests
     failed_connections: FailedConnections | None
