@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.observe.chromium import Browser, chromium
-from tests.support.observe.page import fill, open_section, shows
+from tests.support.observe.page import count, fill, in_view, open_section, shows
 from tests.support.supervisor.toys import eventually
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -99,38 +99,51 @@ def test_the_commands_print_what_the_page_shows(demo):
 
 
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
-def test_the_page_does_the_same(demo, tmp_path):
+@pytest.mark.parametrize("window", [(1440, 900), (390, 844)])
+def test_the_page_does_the_same(demo, tmp_path, window):
     prepare, put, *_, trace = blocks("sh")
     if "m1: leader m1" in demo.run("troupectl top --once"):
         demo.run("troupectl fault change-leader")
     events = demo.leave_running(prepare.splitlines()[-1])
 
     def select(actor):
+        browser.press("Escape")
         browser.click(f'#diagrams [aria-label^="{actor} of m1"]')
         browser.until(shows("#h-detail", f"{actor} of m1"))
+        browser.evaluate("document.getElementById('processes').scrollIntoView()")
 
     def step(handled, sent):
-        browser.until(shows("#inside tbody tr:first-child", "put /config/a"))
+        browser.until(shows("#inside .stopped", "put /config/a"))
+        browser.until(f"{in_view('#inside .stopped, #step:enabled, [data-verb=resume]')} === 3")
+        browser.until(f"{in_view('#inside tr')} >= Math.min(10, {count('#inside tr')})")
+        browser.screenshot(tmp_path / f"stopped-{sent}.png")
         browser.click("#step:enabled")
         browser.until(f"{shows('#steps b', handled)} && {shows('#steps div', sent)}")
+        assert browser.evaluate(in_view("#steps li:has(b)"))
+        browser.until(f"!{shows('#inside .stopped', 'put /config/a')}")
+        browser.screenshot(tmp_path / f"stepped-{sent}.png")
 
     with Browser() as browser:
-        browser.begin()
+        browser.begin(*window)
         browser.open(demo.page)
+        browser.until(count("#diagrams svg"))
+        open_section(browser, "processes")
         for actor in ("applier", "raft-node"):
             select(actor)
             fill(browser, "break-prefix", "/config/")
             browser.click("#break")
             browser.until(shows("#steps", "The breakpoint is set"))
+        browser.until(in_view("[aria-label='Recent messages'] tr"))
+        assert not browser.evaluate(in_view("[data-verb=kill]"))
+        browser.screenshot(tmp_path / "break.png")
         demo.run(put)
         step("MsgApp", "MsgAppResp")
         browser.click("[data-verb=resume]")
         select("applier")
         assert events.read_text() == ""
-        step("put /config/a", "gateway-0 Applied")
+        step("put /config/a", "Applied")
+        assert browser.evaluate(shows("#steps div", "gateway-0  Applied"))
         eventually(lambda: events.read_text() == EVENT, "the watcher has the event")
-        open_section(browser, "processes")
-        browser.screenshot(tmp_path / "debugger.png")
         assert "blue" not in browser.evaluate("document.body.textContent")
         assert all(
             browser.evaluate(shows("#diagrams .outside", n)) for n in ("clients", "database")
@@ -138,8 +151,10 @@ def test_the_page_does_the_same(demo, tmp_path):
 
         browser.click("#close")
         revision = re.findall(r"revision \d+", demo.run(trace))[0]
+        open_section(browser, "slowest")
         browser.click("#slow .traced button")
         browser.until(shows("#timeline", f"Put /config/a: {revision}"))
         assert browser.evaluate(shows("#timeline .timeline-row", "m1 applier Apply"))
+        browser.until(in_view("#timeline .timeline-row"))
         browser.screenshot(tmp_path / "trace.png")
         browser.check_no_problems()

@@ -142,6 +142,7 @@ def test_all_members_appear_through_one_port_and_names_stay_text(
         ids = open_page(browser, m1)
         browser.until(shows("#timeline h4", f"Meanwhile on {name}"))
         browser.click(actor_box(ids[m3.name], "applier"))
+        browser.click("[data-view=state]")
         browser.until(shows("#inside", "applied_index"))
         browser.click("[data-view=tap]")
         browser.until(shows("#tap", "Apply #"))
@@ -188,6 +189,7 @@ def test_click_kills_the_leaders_raft_node_and_the_election_shows(
     box = actor_box(ids[leader.name], "raft-node")
 
     browser.click(box)
+    browser.click("#toggle-faults")
     browser.click("[data-verb=kill]:enabled")
 
     browser.until(shows("#outcome", "kill raft-node: done"))
@@ -201,6 +203,18 @@ def test_click_kills_the_leaders_raft_node_and_the_election_shows(
 
 
 @pytest.mark.slow
+def test_page_warns_before_a_breakpoint_that_would_cut_it_off(
+    cluster: Cluster, browser: Browser
+) -> None:
+    ids = open_page(browser, cluster.members[0])
+
+    browser.click(actor_box(ids["m2"], "transport"))
+    browser.until(shows("#lockout", "transport"))
+    browser.click(actor_box(ids["m2"], "applier"))
+    browser.until(count("#lockout:empty"))
+
+
+@pytest.mark.slow
 def test_backlog_and_cut_link_are_marked_and_can_be_healed(
     cluster: Cluster, browser: Browser
 ) -> None:
@@ -210,6 +224,7 @@ def test_backlog_and_cut_link_are_marked_and_can_be_healed(
 
     with writing(m1, 0.02):
         browser.click(actor_box(ids[m2.name], "applier"))
+        browser.click("#toggle-faults")
         browser.click("[data-verb=suspend]:enabled")
         browser.until(shows("#outcome", "suspend applier: done"), 30)
         browser.until(count(f"{actor_box(ids[m2.name], 'applier')}.warn"))
@@ -270,6 +285,7 @@ def test_a_freeze_says_when_the_watchdog_ended_it(
     fill(browser, "seconds", "600")
 
     browser.click(actor_box(ids[name], actor))
+    browser.click("#toggle-faults")
     browser.click("[data-verb=freeze]:enabled")
 
     browser.until(shows("#outcome", f"freeze {actor}: the watchdog ended it early"))
@@ -323,6 +339,7 @@ def test_page_stays_usable_with_a_member_down(
             browser.until(f"{count('#ring .edge.broken')} === 2 && {count('#ring .leads')} === 1")
             open_section(browser, "processes")
             browser.click(actor_box(ids[m3.name], "raft-node"))
+            browser.click("[data-view=state]")
             browser.until(shows("#inside", "last_index"))
             browser.screenshot(tmp_path / f"down-{width}-{'dark' if dark else 'light'}.png")
 
@@ -340,6 +357,7 @@ def test_nothing_is_shown_without_credentials(cluster: Cluster, browser: Browser
     m1 = cluster.members[0]
     ids = open_page(browser, m1)
     browser.click(actor_box(ids["m2"], "applier"))
+    browser.click("[data-view=state]")
     browser.until(f"{count('#charts figure')} && {shows('#inside', 'applied_index')}")
     asks = "document.getElementById('sign-in')?.hidden === false"
     reveals = "/\\bm[123]\\b|applied_index/.test(document.documentElement.textContent)"

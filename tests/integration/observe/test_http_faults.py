@@ -132,7 +132,7 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
     browser.until("document.querySelectorAll('#rows tr').length >= 7")
     press_until(browser, "j", "document.activeElement.dataset.target === 'compactor'")
     browser.press("Enter")
-    browser.until("!document.getElementById('faults').hidden")
+    browser.until("!document.getElementById('detail').hidden")
     browser.press("f")
     press_until(browser, "Tab", "document.activeElement.dataset.verb === 'kill'")
     browser.press("Enter")

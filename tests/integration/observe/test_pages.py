@@ -302,6 +302,7 @@ def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> N
     browser.press("j")
     browser.press("Enter")
     browser.until("!document.getElementById('detail').hidden")
+    browser.press("1")
     browser.until("document.getElementById('inside').textContent.includes('applied_index')")
     browser.press("2")
     browser.until("document.getElementById('inside').textContent.includes('In the mailbox')")

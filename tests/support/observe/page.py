@@ -22,6 +22,15 @@ def shows(selector: str, text: str) -> str:
     return f"{texts(selector)}.some(one => one.includes({json.dumps(text)}))"
 
 
+def in_view(selector: str) -> str:
+    """An expression for the number of matching elements that need no scrolling to be read."""
+    return f"""[...document.querySelectorAll({json.dumps(selector)})].filter(one => {{
+        const box = one.getBoundingClientRect(), x = box.x + box.width / 2;
+        const isOnTop = y => one.contains(document.elementFromPoint(x, y));
+        return isOnTop(box.top + 2) && isOnTop(box.bottom - 2);
+    }}).length"""
+
+
 def fill(browser: Browser, field: str, value: str) -> None:
     """Set the value of the input with this ID."""
     browser.evaluate(f"document.getElementById('{field}').value = {json.dumps(value)}")

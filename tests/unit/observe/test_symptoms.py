@@ -254,3 +254,9 @@ def test_fault_explains_only_what_it_can_produce(three: Figures, cause: Kind, ot
     both = [Finding(kind, Severity.CRITICAL, "m1", "", "", "", "") for kind in (cause, other)]
 
     assert len(judged(three.overview(), both)["findings"]) == 2
+
+
+def test_held_messages_of_peers_are_not_ascribed_to_an_actor(three: Figures) -> None:
+    three.actor("m2", "raft-node").update(state="suspended", mailbox_depth=13)
+
+    assert three.report()["verdict"]["text"].endswith("has yet to receive 13 messages")

@@ -8,7 +8,7 @@ import { linkBetween } from "./member-ring.js";
 import { openTap } from "./tap.js";
 
 export const VIEWS = [...Object.keys(ACTOR_VIEWS), "tap"];
-let view = VIEWS[0], opened = "", tap = null;
+let view = "peek", opened = "", tap = null;
 export const currentView = () => view;
 export function setView(name) { view = name; show(); }
 
@@ -25,7 +25,8 @@ const SUMMARIES = {
     : fields({ id, version, leader: nameOf(raft.leader), term: raft.term, "commit index": raft.commit_index, "applied index": raft.applied_index }),
   edge(member, target) {
     const edge = member.edges?.find(one => `${one.sender}:${one.receiver}` === target);
-    return edge && fields({ "sent/s": edge.sent_per_second, "handled/s": edge.handled_per_second, waiting: edge.depth, dropped: edge.dropped, lost: edge.lost });
+    if (!edge) return soft("The member reports no messages between these actors.", "p");
+    return fields({ "sent/s": edge.sent_per_second, "handled/s": edge.handled_per_second, waiting: edge.depth, dropped: edge.dropped, lost: edge.lost });
   },
   link(member, target) {
     const { state, faults, rate } = linkBetween(member, memberOf(target) ?? { problem: "removed" });
@@ -33,11 +34,12 @@ const SUMMARIES = {
   },
 };
 
+export const askActor = (route, { member, target }) => ask(`${route}/${encodeURIComponent(target)}.json${at(member)}`, TIMEOUT_MAX_MS);
+
 export async function refreshView() {
   const { selected } = cluster, asked = opened;
   if (selected?.subject !== "actor" || view === "tap") return;
-  const content = await ask(`${view}/${encodeURIComponent(selected.target)}.json${at(selected.member)}`, TIMEOUT_MAX_MS)
-    .then(ACTOR_VIEWS[view], error => soft(error.message, "p"));
+  const content = await askActor(view, selected).then(ACTOR_VIEWS[view], error => soft(`The actor could not be read: ${error.message}`, "p"));
   const marked = getSelection(), isBeingCopied = !marked.isCollapsed && $("inside").contains(marked.anchorNode);
   if (asked === opened && !isBeingCopied) update($("inside"), content);
 }
@@ -48,12 +50,13 @@ function open(selected) {
   $("inside").replaceChildren();
   if (selected?.subject !== "actor") return;
   if (view === "tap") tap = openTap($("inside"), selected.member, selected.target);
-  else refreshView();
+  else { update($("inside"), soft("Waiting for the actor's answer…", "p")); refreshView(); }
 }
 
 function show() {
   const { selected } = cluster, member = selected && memberOf(selected.member), wanted = JSON.stringify([selected, view]);
   $("detail").hidden = !member;
+  $("detail").classList.toggle("of-actor", selected?.subject === "actor");
   const isNew = wanted !== opened;
   if (isNew) { opened = wanted; open(selected); }
   if (!member) return;

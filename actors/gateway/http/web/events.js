@@ -22,7 +22,7 @@ function showEvents() {
   const ofActors = members().flatMap(member => (member.events ?? []).map(event => supervisorEvent(member, event)));
   const moves = members().flatMap(member => (member.vitals?.moves ?? []).map(move => moveEvent(member, move)));
   const all = [...ofActors, ...moves, ...marks().filter(mark => mark.kind !== "restart")].sort((a, b) => b.ts - a.ts).slice(0, EVENTS_MAX);
-  update($("events"), all.map(({ ts, words, details, kind }) =>
+  update($("events"), !all.length ? soft("No election or restart has been recorded.", "li") : all.map(({ ts, words, details, kind }) =>
     make("li", [make("time", when(ts)), make(kind === "started" ? "span" : "b", words), details && soft(` · ${details}`)], { "data-kind": kind })));
 }
 onChange(showEvents);
@@ -39,7 +39,7 @@ every(500, async () => {
   const current = member ? JSON.stringify([member.id, member.problem, member.events?.at(-1)]) : "";
   if (current === fetchedFor || !member) return;
   const rows = member.problem ? [] : await ask(`crashes.json${at(member.id)}`);
-  update($("crashes"), rows.length ? rows.reverse().map(crash) : soft(member.problem ? "unknown" : "none", "li"));
+  update($("crashes"), rows.length ? rows.reverse().map(crash) : soft(member.problem ? "The member does not answer." : "No actor has crashed.", "li"));
   fetchedFor = current;
 });
 onSignOut(() => { fetchedFor = ""; });

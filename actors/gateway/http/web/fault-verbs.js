@@ -6,8 +6,8 @@ const WATCHDOG = "; the watchdog restarts an actor that makes no progress for ab
 // By the subject that is selected.
 export const FAULTS = {
   actor: {
-    kill: ["send SIGKILL"], freeze: [`send SIGSTOP${WATCHDOG}`], slow: [`delay every message by ${SLOW_MS} ms`, { ms: SLOW_MS }],
-    suspend: ["stop handling messages, without alarming the watchdog"], crash: ["raise an exception"], hang: [`spin in a handler${WATCHDOG}`],
+    suspend: ["stop handling messages, without alarming the watchdog"], slow: [`delay every message by ${SLOW_MS} ms`, { ms: SLOW_MS }],
+    freeze: [`send SIGSTOP${WATCHDOG}`], hang: [`spin in a handler${WATCHDOG}`], crash: ["raise an exception"], kill: ["send SIGKILL"],
     resume: ["end a freeze, suspension or hang"],
   },
   edge: { cut: ["drop every message", { verb: "drop" }], slow: [`delay messages by ${DELAY_MS} ms`, { verb: "delay", ms: DELAY_MS }], duplicate: ["send every message twice"] },

@@ -99,16 +99,24 @@ function showActive(member) {
     [Number.isInteger(hits) && counted(hits, "hit"), seconds_left && `${Math.ceil(seconds_left)} s left`].filter(Boolean).join(", ")])));
 }
 
+// An actor's faults take the place of its breakpoint, so that kill is never next to break.
+export function showFaults(isShown) {
+  $("faults").hidden = !isShown;
+  $("debugger").hidden = $("toggle-faults").ariaPressed = isShown;
+}
+$("toggle-faults").onclick = () => showFaults($("faults").hidden);
+
 let offeredFor = null;
 onChange(() => {
   const { selected } = cluster, member = selected && memberOf(selected.member);
   for (const part of document.querySelectorAll(".with-faults")) part.hidden = !isEnabled();
-  if (selected !== offeredFor) { $("outcome").replaceChildren(); follow = null; attempts++; }
+  if (selected !== offeredFor) { $("outcome").replaceChildren(); follow = null; attempts++; showFaults(selected?.subject !== "actor"); }
   offeredFor = selected;
   if (!member || !isEnabled()) return;
   const isPossible = injectors(selected).length > 0, isMember = selected.subject === "member";
-  update($("verbs"), [buttons(FAULTS[selected.subject], isPossible), isMember && demoMembers?.includes(member.name) && buttons(DEMO_VERBS, true),
-    buttons({ [HEAL]: ["clear all faults on all members"] }, true)]);
+  const { resume, ...faults } = FAULTS[selected.subject], heal = buttons({ [HEAL]: ["end all faults and breakpoints on all members"] }, true);
+  update($("repairs"), resume && [buttons({ resume }, isPossible), heal]);
+  update($("verbs"), [buttons(faults, isPossible), isMember && demoMembers?.includes(member.name) && buttons(DEMO_VERBS, true), !resume && heal]);
   $("client-faults").hidden = !isMember;
   update($("client-verbs"), isMember && buttons(CLIENT_FAULTS, isPossible));
   showActive(member);

@@ -4,6 +4,7 @@ import { session } from "./api.js";
 import { cluster, select } from "./cluster.js";
 import { VIEWS, currentView, setView } from "./detail.js";
 import { $ } from "./dom.js";
+import { showFaults } from "./faults.js";
 
 let position = 0;  // in the table of actors
 
@@ -32,7 +33,7 @@ function actionFor(key, focused) {
   if (key === "k" || (key === "ArrowUp" && inTable)) return () => moveFocus(-1);
   if (isTab && ["ArrowLeft", "ArrowRight"].includes(key)) return () => moveTab(key === "ArrowLeft" ? -1 : 1);
   if (["Enter", " "].includes(key) && focused.matches("g[role=button]")) return () => focused.dispatchEvent(new MouseEvent("click", { bubbles: true }));
-  if (key === "f" && cluster.selected) return () => $("verbs").querySelector("button:enabled")?.focus();
+  if (key === "f" && cluster.selected) return () => { showFaults(true); $("verbs").querySelector("button:enabled")?.focus(); };
   return showsActor && VIEWS[key - 1] ? () => setView(VIEWS[key - 1]) : null;
 }
 

@@ -51,6 +51,10 @@ every(5000, async () => {
   const [first] = showList();
   if (first && followsSlowest && (first.id !== chosen || !first.finished)) await choose(first.id);
 });
-onClick("[data-request]", ({ request }) => { followsSlowest = false; choose(request); });
+onClick("[data-request]", async ({ request }) => {
+  followsSlowest = false;
+  await choose(request);
+  if ($("timeline").offsetTop > $("slow").offsetTop) $("timeline").scrollIntoView();  // on a narrow screen, it is below the list
+});
 $("export").onclick = () => exportTraces().catch(error => update($("timeline"), make("p", error.message, { class: "bad" })));
 onSignOut(() => { requests = []; calls = []; chosen = ""; followsSlowest = true; });

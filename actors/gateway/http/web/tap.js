@@ -1,9 +1,9 @@
 // A live list of an actor's messages, which scrolls in its own box and follows the newest line.
 
-import { sender } from "./actor-views.js";
 import { TIMEOUT_MAX_MS, ask, parseJson, sleep, subscribe } from "./api.js";
 import { at } from "./cluster.js";
 import { make, soft, update } from "./dom.js";
+import { sender } from "./mailbox.js";
 import { clock, counted } from "./units.js";
 
 const LINES_MAX = 300, SHOW_MS = 200;
@@ -37,7 +37,7 @@ function sample(member, actor, add, note) {
 
 // Opens a tap and shows it in `container`. Returns an object whose `close()` ends the tap.
 export function openTap(container, member, actor) {
-  const box = make("pre", "no messages yet", { id: "tap", tabindex: 0, "aria-label": `Messages of ${actor}` });
+  const box = make("pre", "No message has passed since the tap was opened.", { id: "tap", tabindex: 0, "aria-label": `Messages of ${actor}` });
   const remark = soft("Keys and values are never shown. Scroll up to pause.", "p");
   let lines = [], due = 0;
   const show = () => {

@@ -183,8 +183,11 @@ def _stuck(member: Member, actor: ActorFigures) -> Finding | None:
 def _unhandled(member: Member, actor: ActorFigures) -> str:
     """Name the senders too, because a message counts as waiting even if it has not left them."""
     edges = [one for one in member.figures.get("edges", ()) if one["receiver"] == actor["name"]]
+    messages = counted(actor["mailbox_depth"], "message")
     senders = listed([one["sender"] for one in edges if one["depth"]]) or "other actors"
-    return f"has yet to receive {counted(actor['mailbox_depth'], 'message')} from {senders}"
+    if actor["state"] == "suspended" and actor["mailbox_depth"] > sum(e["depth"] for e in edges):
+        return f"has yet to receive {messages}"  # those of peers and clients are on no edge
+    return f"has yet to receive {messages} from {senders}"
 
 
 def _last_exit(member: Member, actor: str) -> SupervisorEvent | None:
