@@ -67,6 +67,16 @@ def medians(windows: Sequence[Costs]) -> Costs:
     }
 
 
+def render_processes(costs: Costs) -> str:
+    """Return the table of one member's processes."""
+    rows = [
+        [role, *map(tables.figure, cost.values())]
+        for role, cost in costs.items()
+        if role != "member"
+    ]
+    return tables.table(["process", "CPU, % of a core", "wake-ups/s"], rows)
+
+
 def render(result: Mapping[str, Any]) -> str:
     """Return the table of the servers' totals."""
     titles = {
@@ -95,12 +105,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     found = [medians(of_server) for of_server in zip(*windows, strict=True)]
     by_label = dict(zip(results.labels(servers), found, strict=True))
     result = {"facts": results.facts(*servers[:2]), "servers": by_label}
-    rows = [
-        [role, *map(tables.figure, cost.values())]
-        for role, cost in found[0].items()
-        if role != "member"
-    ]
-    print(tables.table(["process", "CPU, % of a core", "wake-ups/s"], rows))
+    print(render_processes(found[0]))
     print(render(result))
     if not (given.quick or given.no_docs):
         page.publish("idle", result, render(result))

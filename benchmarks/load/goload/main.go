@@ -4,6 +4,7 @@
 //	goload fill  [flags]    write the keys that the scenes read
 //	goload scene [flags]    repeat one operation as fast as the server answers
 //	goload kube  [flags]    run the load of a Kubernetes cluster
+//	goload fleet [flags]    run services that renew leases and watch each other
 //	goload steady [flags]   send the requests of independent clients
 //
 // The commands wan and slowsync provide slow links and disks for ../../sites/.
@@ -34,7 +35,7 @@ var (
 )
 
 var commands = map[string]func() any{
-	"fill": fillScenes, "scene": runScene, "kube": runKube,
+	"fill": fillScenes, "scene": runScene, "kube": runKube, "fleet": runFleet,
 	"steady": runSteady, "wan": runWan, "slowsync": runWithSlowSyncs,
 }
 
