@@ -118,7 +118,7 @@ class LocalDispatcher:
             reader,
             self.propose,
             member_id=status.member_id,
-            room=lambda: in_flight_room(actor.context.data_dir / "member", self.proposals),
+            room=partial(in_flight_room, actor.context.data_dir / "member", self.proposals),
         )
         self._auth_size = AuthSizeLimit(reader, lambda: resources.memory.capacity)
         self.lease_calls = LeaseCalls(
@@ -128,6 +128,9 @@ class LocalDispatcher:
             actor.later,
             lambda: status.leader != 0,
             timeout=timeout,
+            clock=lambda: env.boottime_ns() / 1e9,
+            lease_index=lambda: status.applier.lease_index,
+            granted_ttl=self._granted_ttl,
         )
         self.member_changes = self._make_member_changes(timeout)
         self.transfers = Transfers(
@@ -301,9 +304,14 @@ class LocalDispatcher:
         self._actor.schedule_flush()
 
     def ask_lessor(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
-        """Queue a keep-alive or TTL request for the lessor, to be sent after this iteration."""
+        """Queue a keep-alive or TTL request for the lessor."""
         self.lease_calls.ask(kind, lease, answer, token)
-        self._actor.schedule_flush()
+        if self.lease_calls.queued:
+            self._actor.schedule_flush()
+
+    def _granted_ttl(self, lease_id: int) -> int:
+        lease = self.reader.lease(lease_id)
+        return lease.ttl if lease else 0
 
     def change_members(self, call: Waiter, kind: Kind, member: Member, done: Changed) -> None:
         """Start a membership change. `done` is called when it has been applied."""

@@ -328,6 +328,13 @@ class Reader:
         self._queries = Queries(self._point)
         self._transaction = _Transaction(self._point, self._queries)
         self._page_bytes = self._point.pragma("page_size")
+        self._data_version = None
+
+    def take_change(self) -> bool:
+        """Return whether the database may have changed since the last call."""
+        ((version,),) = self._queries.execute("PRAGMA data_version").fetchall()
+        before, self._data_version = self._data_version, version
+        return bool(version != before)
 
     @property
     def generation(self) -> str:
@@ -423,6 +430,10 @@ class Reader:
         from trouped.storage.read.state_hash import StateHash
 
         return StateHash(self._pool, 0, floor)
+
+    def lease(self, lease_id: int) -> Lease | None:
+        """Return a lease, or None. A view may be open."""
+        return load_lease(self._queries, lease_id)
 
     def lease_pages(self) -> Iterator[list[Lease]]:
         """Yield all leases (see `load_lease_pages`)."""

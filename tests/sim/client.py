@@ -54,10 +54,15 @@ class Client:
 
     @asynccontextmanager
     async def stream(self, method: str, **fields):
-        """Yield a function that returns the next response. Raises CallError."""
+        """Yield a function that returns the next response. Raises CallError.
+
+        With `again`, the function first sends the request once more.
+        """
         world, signature = self.cluster.world, RPCS[method].signature
 
-        async def receive():
+        async def receive(again=False):
+            if again:
+                responses.send(data)
             response = parse(signature.response, await responses.next())
             self._note("<-", response)
             world.counts[f"answered {method}"] += 1

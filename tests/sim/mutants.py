@@ -27,6 +27,7 @@ from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
 from trouped.actors.gateway.dispatcher import LocalDispatcher
+from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node import elections, origin_keeper, recovery
 from trouped.actors.raft_node.actor import RaftNode
@@ -42,6 +43,7 @@ from trouped.environment import env
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
+from trouped.policy import renewals
 from trouped.policy.egress import UNLIMITED
 from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
@@ -474,6 +476,20 @@ def alarms_outlast_disputes() -> list[Change]:
 def doubted_leaders_send_snapshots() -> list[Change]:
     """The raft node asks for a snapshot to be sent, whatever is known about its data."""
     return [(RaftNode, "_send_snapshot", lambda self, request: self.send("snapshotter", request))]
+
+
+def late_renewals_are_held() -> list[Change]:
+    """A gateway holds a periodic renewal, however little time its lease has left."""
+    return [(renewals, "may_hold", lambda last, lease, now: now >= last.answered_at + 1)]
+
+
+def holds_trust_an_earlier_grant() -> list[Change]:
+    """A gateway misses that a lease was granted again, with a shorter TTL."""
+
+    def may_hold(self: Any, last: Any, new: Any) -> bool:
+        return renewals.may_hold(last, new.lease, new.received_at)
+
+    return [(LeaseCalls, "_may_hold", may_hold)]
 
 
 def plant(mutant: str) -> None:

@@ -3,7 +3,8 @@
 Rules:
 
 1. The requests of one event-loop iteration are sent in one message. They do not go through the Raft
-   log, so a backlog of writes does not delay them.
+   log, so a backlog of writes does not delay them. A periodic renewal is held briefly for a later
+   message (policy/renewals.py), and is sent even if its client has gone by then.
 2. An unanswered request is resent after half a second, because the lessor, the leader or the
    connection to either may have failed. Renewing a lease twice is harmless.
 3. When the lessor does not know a lease, the gateway checks the database with a linearizable read.
@@ -19,14 +20,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from trouped.actors.gateway.kv.reads import Serve
-from trouped.actors.messages import LeaseAsk
+from trouped.actors.messages import LeaseAsk, LeaseKind
 from trouped.actors.runtime import failpoints
 from trouped.api.backend import LeaseAnswer, T
 from trouped.environment import env
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.net.containment import INTERNAL_ERROR, contain
+from trouped.policy import renewals
 from trouped.policy.lease_expiry import AGAIN, UNKNOWN
 from trouped.storage.read.reader import View
 
@@ -47,7 +50,18 @@ class _Request:
     """
 
     closed = False
-    __slots__ = ("answer", "asked", "calls", "deadline", "id", "kind", "lease", "pause", "token")
+    __slots__ = (
+        "answer",
+        "asked",
+        "calls",
+        "deadline",
+        "id",
+        "kind",
+        "lease",
+        "pause",
+        "renewal",
+        "token",
+    )
 
     def __init__(
         self,
@@ -66,6 +80,7 @@ class _Request:
         self.token: Any = token
         self.deadline = 0.0
         self.asked = 0.0
+        self.renewal: renewals.Renewal | None = None
         self.pause = PAUSE_SECONDS_MIN
 
     def fail(self, status: Status) -> None:
@@ -75,7 +90,7 @@ class _Request:
 
 
 class LeaseCalls:
-    """The pending lessor requests of one gateway. It uses no clock and no socket."""
+    """The pending lessor requests of one gateway."""
 
     def __init__(
         self,
@@ -86,8 +101,20 @@ class LeaseCalls:
         has_leader: Callable[[], bool],
         *,
         timeout: float,
+        clock: Callable[[], float],
+        lease_index: Callable[[], int],
+        granted_ttl: Callable[[int], int],
     ) -> None:
-        """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer."""
+        """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer.
+
+        `clock` keeps running while the machine sleeps, as leases do. `lease_index()` changes with
+        every grant and revocation, and `granted_ttl(lease)` reads the database.
+        """
+        self._clock = clock
+        self._lease_index = lease_index
+        self._granted_ttl = granted_ttl
+        self._last: WeakKeyDictionary[LeaseAnswer[Any], renewals.Renewal] = WeakKeyDictionary()
+        self._held: list[_Request] = []
         self._gateway = gateway
         self._send = send
         self._read = read
@@ -101,16 +128,40 @@ class LeaseCalls:
         self._waiting = 0
 
     def __len__(self) -> int:
-        return self._waiting
+        """Return how many requests may need `retry_overdue`. Held ones have their own timer."""
+        return self._waiting - len(self._held)
 
     def ask(self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
-        """Queue a request about `lease` for the next `flush`. `kind` is a messages.LeaseKind."""
+        """Queue a request about `lease` for a `flush`. `kind` is a messages.LeaseKind."""
         if self._waiting >= WAITING_MAX:
             answer.refused(token, REQUEST_TOO_MANY_REQUESTS)
             return
         self._next_id += 1
         self._waiting += 1
-        self.queued.append(_Request(self, self._next_id, kind, lease, answer, token))
+        request = _Request(self, self._next_id, kind, lease, answer, token)
+        if kind == LeaseKind.RENEW:
+            last, new = (
+                self._last.get(answer),
+                renewals.Renewal(lease, self._clock(), self._lease_index()),
+            )
+            request.renewal = self._last[answer] = new
+            if last is not None and self._may_hold(last, new):
+                if not self._held:
+                    self._later(renewals.hold_seconds(new.received_at), self._release)
+                self._held.append(request)
+                return
+        self._release()  # so that no request overtakes a renewal
+        self.queued.append(request)
+
+    def _may_hold(self, last: renewals.Renewal, new: renewals.Renewal) -> bool:
+        # The lease may have been revoked, and granted again with a shorter TTL.
+        return renewals.may_hold(last, new.lease, new.received_at) and (
+            new.lease_index == last.lease_index or self._granted_ttl(new.lease) == last.ttl
+        )
+
+    def _release(self) -> None:
+        self.queued += self._held
+        self._held.clear()
 
     def flush(self, now: float) -> None:
         """Send the queued requests to the lessor."""
@@ -124,11 +175,11 @@ class LeaseCalls:
         leases: list[int] = []
         kinds = bytearray()
         for request in requests:
-            if request.answer.call.closed:
-                self.done(request)
-                continue
             if not request.deadline:
                 request.deadline = now + self._timeout
+            elif request.answer.call.closed:
+                self.done(request)
+                continue
             elif request.deadline <= now:
                 self._time_out(request)
                 continue
@@ -143,12 +194,15 @@ class LeaseCalls:
     def answered(self, ids: list[int], seconds: list[int]) -> None:
         """Deliver the lessor's responses. Duplicates are ignored."""
         settled: dict[LeaseAnswer[Any], None] = {}
+        now = self._clock()
         for number, left in zip(ids, seconds, strict=True):
             request = self._in_flight.pop(number, None)
             if request is None:
                 continue
             if left >= 0:
                 self._waiting -= 1
+                if request.renewal is not None:
+                    request.renewal.answered_at, request.renewal.ttl = now, left
                 try:
                     request.answer.responded(request.token, left)
                 except Exception as error:  # noqa: BLE001
@@ -192,6 +246,7 @@ class LeaseCalls:
 
     def fail_all(self, status: Status) -> None:
         """Fail every request that is waiting for the lessor."""
+        self._release()
         requests, self.queued = [*self._in_flight.values(), *self.queued], []
         for request in requests:
             request.fail(status)

@@ -22,7 +22,7 @@ Rules, following etcd's lessor:
 
 Expiry times are ordered in a min-heap. A renewal, by far the most frequent operation, only updates
 the timer and leaves the heap alone. The time in the heap may therefore be earlier than the lease's
-real expiry; when such an item is popped, it is pushed again with the current expiry.
+real expiry. Such an item is corrected as soon as it reaches the top, so that it wakes no lessor.
 
 Work that visits every lease is a generator, which pauses after each page of leases. A postponement
 visits none: expiry times are counted on a clock that stands still while leases are postponed.
@@ -321,17 +321,19 @@ class Lessor:
         self._tokens_at = now
         heap = self._heap
         for _ in range(STEP_CLOCKS):  # any number of items may belong to renewed leases
-            if not heap or heap[0][0] + self._postponed > now:
+            if not heap:
                 break
-            if len(pending) >= PENDING_MAX or self._tokens < 1:
-                break
-            _, lease_id = heapq.heappop(heap)
+            expiry, lease_id = heap[0]
             clock = self.clocks.get(lease_id)
             if clock is None or clock.pending:
+                heapq.heappop(heap)
                 continue
-            if self.time_left(clock, now) > 0:
-                heapq.heappush(heap, (clock.expiry, lease_id))
+            if clock.expiry > expiry:
+                heapq.heapreplace(heap, (clock.expiry, lease_id))
                 continue
+            if self.time_left(clock, now) > 0 or len(pending) >= PENDING_MAX or self._tokens < 1:
+                break
+            heapq.heappop(heap)
             clock.pending = True
             self._tokens -= 1
             pending[lease_id] = now + RETRY_NS

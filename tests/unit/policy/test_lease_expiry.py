@@ -37,6 +37,13 @@ def due(lessor: Lessor, now: int) -> list[int]:
     return [clock.id for clock in lessor.due_revocations(now)]
 
 
+def test_the_former_expiry_of_a_renewed_lease_causes_no_wake_up() -> None:
+    lessor, now = primary(lease(1)), START + 3 * SECOND_NS
+    lessor.renew(1, now)
+
+    assert (due(lessor, now), lessor.next_due(now)) == ([], now + 10 * SECOND_NS)
+
+
 def test_a_lease_is_due_at_its_ttl_and_not_a_nanosecond_before() -> None:
     lessor = primary(lease(1), lease(2, ttl=20))
 

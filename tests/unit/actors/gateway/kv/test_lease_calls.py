@@ -49,6 +49,7 @@ class Harness:
         self.reads: list[tuple[Any, Callable[[Any, Any], None]]] = []
         self.timers: list[Callable[[], None]] = []
         self.leader = True
+        self.now, self.lease_index, self.ttl = 0.0, 1, 10
         self.calls = LeaseCalls(
             "gateway-0",
             self._send,
@@ -56,6 +57,9 @@ class Harness:
             lambda seconds, callback: self.timers.append(callback),
             lambda: self.leader,
             timeout=7.0,
+            clock=lambda: self.now,
+            lease_index=lambda: self.lease_index,
+            granted_ttl=lambda lease: self.ttl,
         )
         self.asker = Asker()
 
@@ -65,6 +69,7 @@ class Harness:
 
     def ask(self, *leases: int, now: float = 0.0) -> list[int]:
         """Request renewals, and return the requests' ids."""
+        self.now = now
         for lease in leases:
             self.calls.ask(LeaseKind.RENEW, lease, self.asker, f"lease {lease}")
         self.calls.flush(now)
@@ -223,3 +228,53 @@ def test_requests_over_the_limit_are_refused(
 
     assert harness.asker.answers == [("lease 7", REQUEST_TOO_MANY_REQUESTS)]
     assert harness.sent[0].leases == [5, 6]
+
+
+@pytest.mark.parametrize(
+    ("answer", "lease", "now", "granted_ttl", "is_held"),
+    [
+        pytest.param(10, 5, 3.5, 10, True, id="periodic"),
+        pytest.param(10, 5, 4.8, 10, False, id="half of the TTL would be gone"),
+        pytest.param(10, 5, 1.4, 10, False, id="soon after the answer"),
+        pytest.param(10, 6, 3.5, 10, False, id="another lease"),
+        pytest.param(10, 5, 3.5, 2, False, id="granted again"),
+        pytest.param(AGAIN, 5, 3.5, 10, False, id="not renewed yet"),
+    ],
+)
+def test_only_a_periodic_renewal_is_held(harness, answer, lease, now, granted_ttl, is_held):
+    ids = harness.ask(5)
+    harness.now, harness.lease_index, harness.ttl = 0.5, 2, granted_ttl
+    harness.calls.answered(ids, [answer])
+
+    harness.ask(lease, now=now)
+
+    assert len(harness.sent) == (1 if is_held else 2)
+
+
+@pytest.fixture
+def holding(harness):
+    harness.calls.answered(harness.ask(5), [10])
+    harness.ask(5, now=3.5)
+    harness.sent.clear()
+    return harness
+
+
+def test_a_held_renewal_is_sent_although_its_client_has_gone(holding):
+    holding.asker.call.closed = True
+
+    holding.fire_timers(3.75)
+
+    assert [message.leases for message in holding.sent] == [[5]]
+
+
+def test_no_request_overtakes_a_held_renewal(holding):
+    holding.calls.ask(LeaseKind.REMAINING, 5, Asker(), None)
+    holding.calls.flush(3.6)
+
+    assert list(holding.sent[0].kinds) == [LeaseKind.RENEW, LeaseKind.REMAINING]
+
+
+def test_a_held_renewal_fails_with_all_others(holding):
+    holding.calls.fail_all(NO_LEADER)
+
+    assert (holding.asker.answers[-1], len(holding.calls)) == (("lease 5", NO_LEADER), 0)
