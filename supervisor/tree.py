@@ -131,7 +131,7 @@ MIRROR: Final = ChildSpec(
 )
 
 GATEWAY_REASON: Final = "holds client buffers, so the OOM killer takes it first"
-STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during failover or high load"
+STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during failover"
 
 
 def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:

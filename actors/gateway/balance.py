@@ -6,10 +6,8 @@ loaded gateway always accepts, so no client waits long. A frozen or dead gateway
 comparison, so no client waits for it. A resting gateway's heartbeat is slow (timers.py), but a
 waiting client wakes every gateway. Silence therefore counts only while clients are connecting.
 
-A *standby* is a spare gateway process, which accepts clients while no regular gateway is alive. On
-a machine with several cores it also accepts clients once every regular gateway has 16 connections
-(TOGETHER_CONNECTIONS). Fewer clients are faster on a single gateway, because their requests are
-then batched together.
+A *standby* is a spare gateway process, which accepts clients while no regular gateway is alive. It
+shares no load, because two gateways halve every batch and double the wake-ups.
 
 On addresses that serve only HTTP endpoints, such as metrics, the standby accepts all connections,
 so that a scrape does not delay the regular gateways' clients. Regular gateways accept on those
@@ -28,7 +26,6 @@ from trouped.transport.shm.table import SharedTable, State
 
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8
-TOGETHER_CONNECTIONS: Final = 16  # this many stay on one gateway, for larger write batches
 HEARTBEAT_TIMEOUT_SECONDS: Final = 0.25  # a gateway that ignores clients this long is frozen
 STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways start first
 
@@ -55,14 +52,8 @@ class Balance:
     the time.
     """
 
-    def __init__(
-        self, shm: SharedTable, name: str, standbys: Collection[str], *, shares: bool
-    ) -> None:
-        """`name` is this gateway's name, and `standbys` names the member's spare gateways.
-
-        A spare gateway accepts clients when no regular gateway is alive. With `shares`, it also
-        accepts clients once every regular gateway has TOGETHER_CONNECTIONS connections.
-        """
+    def __init__(self, shm: SharedTable, name: str, standbys: Collection[str]) -> None:
+        """`name` is this gateway's name, and `standbys` names the member's spare gateways."""
         self._shared = GatewayStateWriter(shm, name)
         self._others = [
             _Other(GatewayState(shm, other), ProcessState(shm, other), other in standbys)
@@ -70,11 +61,9 @@ class Balance:
             if other.startswith("gateway-") and other != name
         ]
         self._is_standby = name in standbys
-        self._shares = shares
         self._in_grace = self._is_standby and ProcessState(shm, name).incarnation <= 1
         self._grace_until: float | None = None
         self._living: list[GatewayState] = []
-        self._helping: list[GatewayState] = []
         self._standby_is_alive = False
         self._client_seen_at: float | None = None  # if the previous tick had a waiting client
         self._shared.connections = 0
@@ -109,7 +98,6 @@ class Balance:
             for other in living
             if not other.is_standby and (self._is_standby or other.state.ready)
         ]
-        self._helping = [other.state for other in living if other.is_standby and other.state.ready]
 
     def publish(self, connections: int) -> None:
         """Publish this gateway's number of connections to the other gateways."""
@@ -118,14 +106,11 @@ class Balance:
     def may_accept(self, connections: int) -> bool:
         """Publish the number of connections, and return whether to accept another one."""
         self.publish(connections)
-        others = self._living
-        if self._shares and not self._is_standby and connections >= TOGETHER_CONNECTIONS:
-            others = others + self._helping
-        if not others:
+        if not self._living:
             return not self._in_grace
-        least = min([other.connections for other in others])
         if self._is_standby:
-            return self._shares and connections <= least >= TOGETHER_CONNECTIONS
+            return False
+        least = min([other.connections for other in self._living])
         return connections <= least + max(SLACK_CONNECTIONS, least // SLACK_SHARE)
 
     def may_accept_http(self) -> bool:

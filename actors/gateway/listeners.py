@@ -55,8 +55,7 @@ class Listeners:
         first = context.config.gateways
         standbys = context.config.standby_gateways
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
-        shares = context.config.cores > 1
-        self._balance = Balance(shm, context.name, names, shares=shares)
+        self._balance = Balance(shm, context.name, names)
         self._on_activity: Callable[[], object] = bool
         metrics = shm.block(context.name) + Cell.METRICS
         self._received_before = shm.slots[metrics + GatewayMetric.RECEIVED_BYTES]

@@ -11,7 +11,6 @@ from trouped.actors.gateway.balance import (
     HEARTBEAT_TIMEOUT_SECONDS,
     SLACK_CONNECTIONS,
     STARTUP_GRACE_SECONDS,
-    TOGETHER_CONNECTIONS,
     Balance,
 )
 from trouped.actors.shared.gateway_state import GatewayState
@@ -29,7 +28,7 @@ class Harness:
         self.shm = shm
         self.now = 100.0
         shm.set(OTHER, GatewayState.ready.cell, 1)
-        self.balance = Balance(shm, "gateway-0", standbys=(), shares=False)
+        self.balance = Balance(shm, "gateway-0", standbys=())
 
     def pass_time(self, turns: int, *, lives: bool = True, client_waits: bool = True) -> None:
         for _ in range(turns):
@@ -113,7 +112,7 @@ def test_a_gateway_that_does_not_serve_is_not_counted(
 def test_a_successor_starts_with_no_clients(harness: Harness) -> None:
     harness.balance.may_accept(17)
 
-    Balance(harness.shm, "gateway-0", standbys=(), shares=False)
+    Balance(harness.shm, "gateway-0", standbys=())
 
     assert harness.shm.get("gateway-0", Cell.CONNECTIONS) == 0
 
@@ -121,13 +120,13 @@ def test_a_successor_starts_with_no_clients(harness: Harness) -> None:
 class Pair:
     """The Balances of one gateway and its standby, in a member that has just started."""
 
-    def __init__(self, shm: SharedTable, *, shares: bool = False) -> None:
+    def __init__(self, shm: SharedTable) -> None:
         self.shm = shm
         self.now = 100.0
         for name in ("gateway-0", OTHER):
             shm.set(name, Cell.STATE, State.STARTING)
-        self.gateway = Balance(shm, "gateway-0", [OTHER], shares=shares)
-        self.standby = Balance(shm, OTHER, [OTHER], shares=shares)
+        self.gateway = Balance(shm, "gateway-0", [OTHER])
+        self.standby = Balance(shm, OTHER, [OTHER])
         self._tick("gateway-0", OTHER)
 
     def _tick(self, *living: str) -> None:
@@ -172,52 +171,7 @@ def pair(tmp_path: Path) -> Pair:
     return Pair(make_shm(tmp_path))
 
 
-@pytest.fixture
-def sharing(tmp_path: Path) -> Pair:
-    """A running pair on a machine with several cores."""
-    pair = Pair(make_shm(tmp_path), shares=True)
-    for name in ("gateway-0", OTHER):
-        pair.shm.set(name, GatewayState.ready.cell, 1)
-    pair.pass_time(1.0, "gateway-0", OTHER)
-    return pair
-
-
-def test_a_few_clients_stay_together(sharing: Pair) -> None:
-    assert sharing.arrive(TOGETHER_CONNECTIONS) == (TOGETHER_CONNECTIONS, 0)
-
-
-def test_the_standby_takes_its_share_of_many_clients(sharing: Pair) -> None:
-    assert sharing.arrive(2 * TOGETHER_CONNECTIONS) == (TOGETHER_CONNECTIONS,) * 2
-
-    at_gateway, at_standby = sharing.arrive(101)
-
-    assert abs(at_gateway - at_standby) <= SLACK_CONNECTIONS + 1
-
-
-def test_the_gateway_leaves_further_clients_to_a_standby_that_has_fewer(sharing: Pair) -> None:
-    assert sharing.gateway.may_accept(TOGETHER_CONNECTIONS - 1)
-    assert not sharing.gateway.may_accept(TOGETHER_CONNECTIONS)
-
-    sharing.standby.may_accept(TOGETHER_CONNECTIONS - SLACK_CONNECTIONS)
-
-    assert sharing.gateway.may_accept(TOGETHER_CONNECTIONS)
-
-
-@pytest.mark.parametrize(("cell", "value"), [(Cell.PID, 0), (GatewayState.ready.cell, 0)])
-def test_a_standby_that_does_not_serve_is_not_counted(sharing: Pair, cell: int, value: int) -> None:
-    sharing.shm.set(OTHER, cell, value)
-    sharing.pass_time(STEP, "gateway-0", OTHER)
-
-    assert sharing.gateway.may_accept(1000)
-
-
-def test_a_frozen_standby_is_not_counted(sharing: Pair) -> None:
-    sharing.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, "gateway-0")
-
-    assert sharing.gateway.may_accept(1000)
-
-
-def test_on_one_core_the_gateway_has_all_clients(pair: Pair) -> None:
+def test_the_standby_shares_no_load(pair: Pair) -> None:
     pair.shm.set(OTHER, GatewayState.ready.cell, 1)
     pair.pass_time(1.0, "gateway-0", OTHER)
 
@@ -277,7 +231,7 @@ def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair)
 
 def test_a_restarted_standby_has_no_grace_period(pair: Pair) -> None:
     pair.shm.set(OTHER, Cell.INCARNATION, 2)
-    restarted = Balance(pair.shm, OTHER, [OTHER], shares=False)
+    restarted = Balance(pair.shm, OTHER, [OTHER])
     restarted.tick(pair.now)
 
     assert restarted.may_accept(0)
