@@ -173,9 +173,11 @@ class Cluster(LocalCluster[ClusterMember]):
         return [status for status in found if status is not None]
 
     def term(self) -> int:
-        """Return the highest Raft term among the members that answer. Raises ClusterError."""
-        if not (statuses := self.statuses()):
-            raise ClusterError(f"no member reports its term\n{self.log_ends()}")
+        """Return the highest Raft term of the members, once one answers. Raises ClusterError."""
+        while not (statuses := self.statuses()):
+            if not any(member.running for member in self.members):
+                raise ClusterError(f"no member reports its term\n{self.log_ends()}")
+            self.wait_for(lambda: bool(self.statuses()), "a member reports its term")
         return int(max(status.raftTerm for status in statuses))
 
     def leader(self, timeout: float = READY_SECONDS) -> ClusterMember:
