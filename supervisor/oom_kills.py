@@ -18,7 +18,7 @@ from typing import Final
 from trouped.base.records import frozen
 from trouped.transport.local.cgroup import Cgroup
 
-POLL_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.9
 _SIGKILL_BIT: Final = 1 << signal.SIGKILL - 1
 
 
@@ -65,7 +65,7 @@ class OomKills:
         self._poll_at = 0.0
 
     def tick(self, now: float) -> None:
-        """Settle new kills, a few times a second."""
+        """Settle new kills, about once a second."""
         if now >= self._poll_at:
             self._poll_at = now + POLL_SECONDS
             self._settle()

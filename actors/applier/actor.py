@@ -120,7 +120,7 @@ class Applier(Actor):
         return self._applied_index if sender == "raft-node" else 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Handle a new stream to a gateway or the compactor, and return the applied index for it.
+        """Handle a new stream to another actor, and return the applied index for it.
 
         For a gateway, `have` is its session id, by which results are routed to it.
         """
@@ -128,6 +128,8 @@ class Applier(Actor):
             self._publisher.add_gateway(receiver, have)
         elif receiver == "compactor":
             self._maintenance.compactor_connected()
+        elif receiver == "snapshotter":
+            self._maintenance.snapshotter_connected()
         self.actor_inbox.wake_at(self._busy_tick_at)
         return [self._applied_index]
 
@@ -195,7 +197,7 @@ class Applier(Actor):
     def tick(self, message: Tick) -> None:
         """Report progress and update metrics, even if no more entries arrive."""
         self._busy_tick_at = message.now + BUSY_TICK_SECONDS
-        self._maintenance.tick()
+        self._maintenance.tick(message.now)
         self._maintenance.report_wal_size(message.now)
         self._memory.tick(message.now)
         self._times.count()

@@ -13,6 +13,7 @@ short steps, called slices, so that client writes never wait long.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from trouped.actors.applier.disk_space import DiskSpace
@@ -36,13 +37,17 @@ from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.failures import DISK_ERRORS, is_damage
+from trouped.storage.maintenance.checkpoint import WRITE_OUT_BYTES
 from trouped.storage.maintenance.compaction import PruneProgress, prune_slice
 from trouped.storage.maintenance.vacuum import FAILURES as VACUUM_FAILURES
 from trouped.storage.maintenance.vacuum import vacuum_slice
 
 REPORT_SECONDS: Final = 0.05
-REPEAT_SECONDS: Final = 1.0
-"""The interval at which an unchanged report is repeated, in case the snapshotter has restarted."""
+"""The interval between reports to the snapshotter, while the SQLite WAL grows quickly."""
+SLOW_SECONDS: Final = 0.9
+"""The interval between other reports, and between measurements of a volume that has room."""
+REPEAT_SECONDS: Final = 5.0
+"""The interval at which an unchanged report is repeated, in case it was lost."""
 PRUNE_SECONDS: Final = 0.001
 """A slice of pruning ends after this long, provided that it has kept up with the writes."""
 UPKEEP_BYTES: Final = 512 << 10
@@ -86,7 +91,8 @@ class Maintenance:
         self.has_work = False
         """Whether the next Flush must call `work`."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
-        self._next_report = self._next_repeat = self._prune_retry_at = 0.0
+        self._next_report = self._next_measuring = self._prune_retry_at = 0.0
+        self._reported_at = -inf
         self._changes_at_prune = 0  # the store's total_changes() after the last slice
         self._reported = (0, 0)
         self._frames_without_upkeep = range(0)  # lengths of the SQLite WAL
@@ -112,6 +118,10 @@ class Maintenance:
     def compactor_connected(self) -> None:
         """Have a new compactor told where to resume, once its stream is open."""
         self._compactor_is_new = self.has_work = True
+
+    def snapshotter_connected(self) -> None:
+        """Have the next tick repeat the report."""
+        self._reported_at = -inf
 
     def after_transaction(self, now: float) -> None:
         """Do what the last transaction has made necessary, which is usually nothing."""
@@ -162,11 +172,12 @@ class Maintenance:
             disk.measure(self._store)
             self._request_checkpoint()  # which lets the raft node release its segments
 
-    def tick(self) -> None:
+    def tick(self, now: float) -> None:
         """Check the volume and the database's growth, and continue a rewrite without writes."""
-        self._disk.needs_measuring = True
-        if self._machine.revision != self._checked_revision:
-            self._checked_revision, self._checks_growth = self._machine.revision, True
+        if now >= self._next_measuring or self._disk.is_tight:
+            self._next_measuring, self._disk.needs_measuring = now + SLOW_SECONDS, True
+            if self._machine.revision != self._checked_revision:
+                self._checked_revision, self._checks_growth = self._machine.revision, True
         self.between_transactions()
         if self._pending_prune is not None:  # it may have waited for a rewrite
             self.prune()
@@ -225,7 +236,7 @@ class Maintenance:
                     raise
                 store.rollback()
                 self._disk.make_room(store, error)
-        self._prune_retry_at = env.monotonic() + REPEAT_SECONDS
+        self._prune_retry_at = env.monotonic() + SLOW_SECONDS
         return None
 
     def publish_pruned_revision(self) -> None:
@@ -301,8 +312,10 @@ class Maintenance:
         if now >= self._next_report and actor.links.is_open("snapshotter"):
             self._next_report = now + REPORT_SECONDS
             report = (self._machine.applied_index, self._store.wal_bytes())
-            if report != self._reported or now >= self._next_repeat:
-                self._reported, self._next_repeat = report, now + REPEAT_SECONDS
+            pause = REPEAT_SECONDS if report == self._reported else SLOW_SECONDS
+            has_grown = not 0 <= report[1] - self._reported[1] < WRITE_OUT_BYTES
+            if has_grown or now >= self._reported_at + pause:
+                self._reported, self._reported_at = report, now
                 actor.metric(ApplierMetric.WAL_FRAMES, self._store.wal_frames())
                 actor.send("snapshotter", Committed(*report))
 

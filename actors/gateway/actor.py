@@ -146,12 +146,15 @@ class Gateway(LoopActor):
         self._is_resting = False
         self._log_if_not_ready(now)
         if serving is not None and self._timers is not None:
-            self._refresh(serving)
-            self._timers.tick(now)
-            self.flush_now()
-            if serving.local.proposals.open:
-                pause = max(TICK_SECONDS, self._timers.rest_seconds(now))
-                self._is_resting = pause > TICK_SECONDS
+            if rest := self._timers.postponement_seconds(now):
+                pause, self._is_resting = rest, True
+            else:
+                self._refresh(serving)
+                self._timers.tick(now)
+                self.flush_now()
+                if serving.local.proposals.open:
+                    pause = max(TICK_SECONDS, self._timers.begin_rest(now))
+                    self._is_resting = pause > TICK_SECONDS
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
 
     def _end_rest(self) -> None:

@@ -4,14 +4,17 @@ The work runs ten times a second, and each pass is called a *tick*. A tick also 
 progress that other actors normally announce by message, such as newly applied entries. If such a
 message is lost, a client is therefore delayed by at most one tick.
 
-After a tick that leaves nothing pending, the gateway *rests*: it ticks once a second, until a
-client or a message wakes it. Work that `_has_pending_work` overlooks is thus late, but not lost.
+After a tick that leaves nothing pending, the gateway *rests*: it ticks once a second. A tenth of a
+second after a client or a message has woken it, it looks for pending work again. A trickle of
+requests usually leaves none, and only shortens the rest to TRICKLE_SECONDS. Work that
+`_has_pending_work` overlooks is thus late, but not lost.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from trouped.actors.gateway.admin.token_upkeep import TOKEN_LATENESS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
@@ -23,10 +26,10 @@ from trouped.policy.egress import Outlet
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size, and so the longest rest."""
+TRICKLE_SECONDS: Final = 0.5
+"""The longest rest of a gateway with traffic, and so the age of its counters in shared memory."""
 PROGRESS_LATENESS: Final = 0.1
 """The share of their interval by which a rest may delay a watch's progress notifications."""
-TOKEN_LATENESS: Final = 0.01
-"""The share of their TTL by which a rest may delay the expiry of simple tokens."""
 
 
 class Timers:
@@ -35,14 +38,14 @@ class Timers:
     def __init__(self, resources: Resources, components: Components) -> None:
         self._resources = resources
         self._components = components
-        self._next_sizes = 0.0
+        self._next_sizes = self._postponed_until = 0.0
         self._memory = FreeMemory()
         components.backend.scans.responded_large = self._memory.use
         components.backend.backups.uses_large_buffers = self._memory.use
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
-        local = self._components.local
+        local, self._postponed_until = self._components.local, 0.0
         self._check_member(now)
         self._resources.timeouts.check_leader(now)
         local.transfers.poll(now)
@@ -54,7 +57,7 @@ class Timers:
         self._tick_memory(now)
         self.tick_tokens()
 
-    def rest_seconds(self, now: float) -> float:
+    def begin_rest(self, now: float) -> float:
         """Return for how long no tick is needed after the one at `now`, if nothing happens."""
         if self._has_pending_work() or self._must_poll(now):
             return 0.0
@@ -64,7 +67,17 @@ class Timers:
             rest = min(rest, PROGRESS_LATENESS * config.watch_progress_notify_interval_seconds)
         if self._components.token_upkeep is not None:
             rest = min(rest, TOKEN_LATENESS * config.auth_token_ttl_seconds)
+        self._postponed_until = now + min(rest, TRICKLE_SECONDS)
         return rest
+
+    def postponement_seconds(self, now: float) -> float:
+        """Return for how long an interrupted rest may go on, or 0.0 if a tick is due."""
+        rest = self._postponed_until - now
+        if rest <= 2 * TIMER_SECONDS or self._has_pending_work() or self._must_poll(now):
+            return 0.0
+        hub, resources = self._components.hub, self._resources
+        has_missed_commit = len(hub) and resources.status.revision > hub.revision
+        return 0.0 if has_missed_commit or resources.slow_requests.is_behind else rest
 
     def _has_pending_work(self) -> bool:
         resources, parts, local = self._resources, self._components, self._components.local
@@ -169,7 +182,9 @@ class Timers:
         # A learner refreshes on every tick, in case the applier's message is lost.
         if now >= self._next_sizes or len(backend.scans) or status.is_learner:
             self._next_sizes = now + SIZES_SECONDS
-            self._components.refresh_metrics()
+            self._components.request_times.count()
+            if backend.reader.take_change() or len(backend.scans):
+                status.refresh(backend.reader)
             backend.local.quota.seen(status.db_in_use_bytes)
             self._components.vitals.sample(now)
             if status.migration.is_copy and backend.misses_migration():

@@ -80,6 +80,7 @@ class Components:
     vitals: GatewayVitals
     client_faults: ClientFaults | None
     refresh_metrics: Callable[[], None]
+    request_times: RequestTimes
     """Updates the metrics for database size and request latency, which may lag by a second."""
 
 
@@ -155,6 +156,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
             env.monotonic(),
         ),
         refresh_metrics=refresh_metrics,
+        request_times=times,
     )
     endpoints = _http_endpoints(resources, components, passwords)
     if config.enable_v2:

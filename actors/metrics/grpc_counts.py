@@ -57,12 +57,11 @@ class CallCounts:
 
     def publish(self) -> None:
         """Copy this gateway's counts to shared memory. Takes microseconds."""
-        methods = self._methods
-        expired = sum(method.expired for method in methods)
-        self._shm_slots[self._expired] = self._expired_before + expired
-        for position, method in enumerate(methods):
+        expired = self._expired_before
+        for position, method in enumerate(self._methods):
             if not method.started:
                 continue
+            expired += method.expired
             first = 1 + position * CODES
             for code, count in enumerate(method.handled):
                 if count:
@@ -70,6 +69,7 @@ class CallCounts:
             self._publish(first + STARTED, method.started)
             self._publish(first + RECEIVED, method.received)
             self._publish(first + SENT, method.sent)
+        self._shm_slots[self._expired] = expired
 
     def open(self) -> dict[str, int]:
         """Return the number of calls in flight at this gateway, by method. Thread-safe.

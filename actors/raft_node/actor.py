@@ -104,7 +104,7 @@ class RaftNode(Actor):
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
         self._next_tick = env.monotonic() + self._tick_length
-        self._next_fit = 0.0
+        self._next_upkeep = 0.0
         self._moves: deque[dict[str, Any]] = deque(maxlen=MOVES_KEPT)
         self._shared = RaftStateWriter(self.shm)
         self._applier = ApplierState(self.shm)
@@ -386,7 +386,8 @@ class RaftNode(Actor):
         self._admission.check_removed(now)
         self._applied.poll()
         self._proposals.copies.forget_applied()
-        self._replicator.tick(now)
+        if self._node.is_leader:
+            self._replicator.tick(now)
         all_support_it = self._transport.lowest_release > EARLY_COMMIT_RELEASE
         self._raft.may_commit_early = may_commit_early if all_support_it else None
         log, disk = self._raft.log, self._disk
@@ -403,22 +404,29 @@ class RaftNode(Actor):
         self._receiver.refuses_catch_up = is_full and log.applied < log.committed
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
-        if self._node.is_leader and now >= self._next_fit:
-            self._next_fit = now + PING_HEARTBEATS * self._tick_length / 2
-            fit_windows(self._node, self._peers.window_bytes)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)
         disk.publish_metrics()
         is_sending = self._catch_up.tick()
-        disk.retention.trim(0 if is_sending else 1)  # deleting would load the disk further
+        if disk.wal.retained:
+            disk.retention.trim(0 if is_sending else 1)  # deleting would load the disk further
         disk.prepare()
-        disk.check_names()
         if now - disk.synced_at_ns / 1e9 > self._tick_length:
             disk.seal()
         self._snapshot_sends.tick(now)
         self._origins.tick()
-        self._reject_log.flush(now)
         self._sender.tick(now)
+        if now >= self._next_upkeep:
+            self._next_upkeep = now + PING_HEARTBEATS * self._tick_length / 2
+            self._upkeep(now)
+
+    def _upkeep(self, now: float) -> None:
+        """Follow what the transport's pings have found, and do what needs no shorter interval."""
+        if self._node.is_leader:
+            fit_windows(self._node, self._peers.window_bytes)
+        self._disk.retention.trim(0)
+        self._disk.check_names()
+        self._reject_log.flush(now)
 
     def on_stop(self) -> None:
         """Mark the end of the Raft log as synced."""

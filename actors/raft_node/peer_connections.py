@@ -43,7 +43,7 @@ PAUSE_SECONDS_MIN: Final = 0.1
 PAUSE_SECONDS_MAX: Final = 2.0
 LASTING_SECONDS: Final = 1.0
 """A connection that fails sooner than this is redialled with exponential backoff."""
-SEGMENTS_SECONDS: Final = 1.0
+UPKEEP_SECONDS: Final = 0.5
 UNIDENTIFIED_MAX: Final = 64
 """The limit on inbound connections whose first frame has not arrived yet."""
 PER_MEMBER_MAX: Final = 8
@@ -66,7 +66,6 @@ class _LaneState:
     pause: float = PAUSE_SECONDS_MIN
     segments: tuple[int, int] = (0, 0)
     """The connection's sent and retransmitted TCP segments, as far as they are published."""
-    segments_due: float = 0.0
 
 
 class _Counters(dict[int, memoryview]):
@@ -149,6 +148,7 @@ class PeerConnections:
             lambda: [_LaneState() for _ in LANES]
         )
         self._inbound: list[Inbound] = []
+        self._next_upkeep = 0.0
         self._handshakes = Handshakes(identity, run_dir, timing, security)
         self._poll.watch(self._handshakes.descriptor, self._handshakes_finished)
         self._poll.watch(self._handshakes.inbox, self._accept_handed_over)
@@ -228,6 +228,7 @@ class PeerConnections:
     def set_addresses(self, addresses: Iterable[PeerAddress], now: float) -> None:
         """Set the peer addresses, and dial those that have no connection."""
         self._addresses = tuple(addresses)
+        self._next_upkeep = now  # a member may have been removed
         self.tick(now)
 
     def tick(self, now: float) -> None:
@@ -235,18 +236,15 @@ class PeerConnections:
 
         Called once per heartbeat interval.
         """
-        self._handshakes.refusals.write(self._owner.log)
-        self._close_former_members()
+        if now >= self._next_upkeep:
+            self._next_upkeep = now + UPKEEP_SECONDS
+            self._upkeep()
         for inbound in self._inbound:
-            self._count_received(inbound)
+            self._count_received(inbound)  # which tells the transport that the peer is alive
         for member, states in self._lanes.items():
             for state in states:
                 if state.outbound is None:
                     continue
-                self._count_sent(member, state.outbound)
-                if now >= state.segments_due:
-                    state.segments_due = now + SEGMENTS_SECONDS
-                    self._count_segments(member, state)
                 if now >= state.next_try:
                     state.pause = PAUSE_SECONDS_MIN
                 if state.outbound.unsent:
@@ -259,6 +257,15 @@ class PeerConnections:
                         state.is_dialling = True
                         round_trip = self._peers.round_trip(peer_address.member)
                         self._handshakes.dial(peer_address, lane, round_trip)
+
+    def _upkeep(self) -> None:
+        self._handshakes.refusals.write(self._owner.log)
+        self._close_former_members()
+        for member, states in self._lanes.items():
+            for state in states:
+                if state.outbound is not None:
+                    self._count_sent(member, state.outbound)
+                    self._count_segments(member, state)
 
     def _handshakes_finished(self) -> None:
         for completed in self._handshakes.completed():

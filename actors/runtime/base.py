@@ -167,7 +167,8 @@ class Actor(pykka.ThreadingActor):
 
     def collect_garbage(self, now: float) -> None:
         """Run Python's cycle collector if it is due."""
-        self._garbage.tick(now, self._shm_slots[self._block + Cell.BATCHES])
+        slots, block = self._shm_slots, self._block
+        self._garbage.tick(now, slots[block + Cell.BATCHES] + slots[block + Cell.RESPONSES])
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:

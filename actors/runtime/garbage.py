@@ -24,7 +24,7 @@ class GarbageCollector:
         self._batches = 0
 
     def tick(self, now: float, batches: int) -> None:
-        """Collect if a period has ended. `batches` counts all that the actor has handled."""
+        """Collect if a period has ended. `batches` is a total, and includes responses."""
         if now < self._due:
             return
         if batches - self._batches < IDLE_BATCHES or now >= self._full_due:

@@ -6,7 +6,6 @@ to shared memory. The watchdog and tools read them there without involving the a
 carries a *correlation number*, such as a request id or a Raft index, by which `observe.explain`
 follows a request from actor to actor.
 
-Durations are collected raw, and added to the histograms by a Flush, at most once per PUBLISH_NS.
 Nothing is done per request.
 """
 
@@ -24,7 +23,6 @@ from trouped.faults.verbs import FROM_CLIENTS
 from trouped.raft.messages import PEER_MESSAGES, MsgHeartbeat, PeerMessage
 from trouped.transport.local.mailbox import Flush
 from trouped.transport.local.streams import Correlations, Links
-from trouped.transport.shm import latency
 from trouped.transport.shm.latency import Latency
 from trouped.transport.shm.recorder import HEADER, RAFT_TAGS, Kind, event_header
 from trouped.transport.shm.table import Cell, SharedTable
@@ -54,7 +52,6 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in (WIRE | _RAFT_CLASSES)
 """Maps the number that identifies a message type in shared memory (its tag) to the type's name."""
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
-PUBLISH_NS: Final = 50_000_000
 IN_PROGRESS_MAX: Final = 20
 _FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
@@ -104,11 +101,6 @@ class Observer:
         self._cells[Cell.OPERATIONS] = 0
         self._totals = shm.slots[shm.latency(name) :]
         self._shm = shm
-        self._name = name
-        self._waits: list[int] = []
-        self._works: list[int] = []
-        self._flushes: list[int] = []
-        self._publish_at_ns = 0
         self._position = own = shm.position(name)
         self._transport = shm.position("transport") if "transport" in shm.names else own
         self._recorder = links.recorder
@@ -128,7 +120,7 @@ class Observer:
         cells[Cell.SINCE_NS] = began = env.monotonic_ns()
         cells[Cell.TAG] = tag
         record = self._recorder.add(Kind.IN, frame, began)
-        self._waits.append(began - sent_ns)
+        self._add(Latency.WAIT, Latency.WAIT_NS, max(0, began - sent_ns))
         self._batch.append((frame[1], message))
         if self.taps.open:
             sender, _, items, _, sequence, size = self._links.inspect(frame)
@@ -138,7 +130,7 @@ class Observer:
         self._handlers[tag](message)
         ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
-        self._works.append(ended - began)
+        self._add(Latency.WORK, Latency.WORK_NS, ended - began)
         cells[Cell.TAG] = 0
 
     def peer_received(
@@ -161,7 +153,7 @@ class Observer:
         handler(sender, message, payload)
         ended = env.monotonic_ns()
         self._recorder.finish(record, ended)
-        self._works.append(ended - began)
+        self._add(Latency.WORK, Latency.WORK_NS, ended - began)
         cells[Cell.TAG] = 0
 
     def peer_sent(self, message: PeerMessage, payload: bytes, now_ns: int) -> None:
@@ -233,26 +225,17 @@ class Observer:
             self.taps.flushed(ended)
         if self._batch:
             self._batch = []
-            self._flushes.append(ended - began)
+            self._add(Latency.FLUSH, Latency.FLUSH_NS, ended - began)
             self.note(FLUSH_TAG, began, ended - began)
         else:
             self._totals[Latency.FLUSH_NS] += ended - began
             if ended - began >= NOTED_NS:
                 self.note(FLUSH_TAG, began, ended - began)
         cells[Cell.OPERATIONS] = 0
-        if ended >= self._publish_at_ns:
-            self.publish()
 
-    def publish(self) -> None:
-        """Add the durations since the last call to the histograms in shared memory."""
-        self._publish_at_ns = env.monotonic_ns() + PUBLISH_NS
-        if self._works:
-            latency.add(self._shm, self._name, Latency.WAIT, self._waits)
-            latency.add(self._shm, self._name, Latency.WORK, self._works)
-            self._waits, self._works = [], []
-        if self._flushes:
-            latency.add(self._shm, self._name, Latency.FLUSH, self._flushes)
-            self._flushes = []
+    def _add(self, histogram: Latency, total: Latency, duration_ns: int) -> None:
+        self._totals[histogram + duration_ns.bit_length()] += 1
+        self._totals[total] += duration_ns
 
     def found(self, correlation: int, items: int) -> None:
         """Record in the flight recorder that a gateway read `items` results from the database.

@@ -102,7 +102,6 @@ class LoopActor(Actor):
         now, self._timer = env.monotonic(), None
         self.links.tick(now)
         self.collect_garbage(now)
-        self.observer.publish()
         pause = self.run_timers(now)
         self._shm_slots[self._block + Cell.LOOPS] += 1
         self._set_timer(pause)

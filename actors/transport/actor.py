@@ -140,6 +140,7 @@ class Transport(Actor):
         self._is_tls_only = is_marked(context.data_dir)
         self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
+        self._last_read: tuple[int, object] | None = None
         self._shared = TransportStateWriter(self.shm)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
@@ -180,7 +181,7 @@ class Transport(Actor):
         The read is repeated until the database has applied the Raft log up to `message.index`.
         """
         self._wanted_index = max(self._wanted_index, message.index)
-        self._next_members = 0.0
+        self._next_members, self._last_read = 0.0, None
         self.actor_inbox.wake_at(0.0)
 
     # ---- from peers to the member ----
@@ -300,7 +301,7 @@ class Transport(Actor):
         """Refresh the member list, run the connection timers, and publish the status of peers."""
         now = self._ticked_at = message.now
         self._memory.tick(now)
-        if now >= self._next_members or self._needs_members():
+        if (now >= self._next_members and self._may_have_news()) or self._needs_members():
             self._read_members(now)
         if self._peers is None:
             return
@@ -309,6 +310,7 @@ class Transport(Actor):
         if self._state_check is not None:
             self._check_state(self._state_check, self._peers, now)
         self._peers.tick(now)
+        self._record_tls_only(self._peers)
         self._refusals.tick(self._peers, self._members, now)
         if self._joins is not None:
             self._joins.tick(now)
@@ -322,6 +324,16 @@ class Transport(Actor):
         self._publish()
         self._was_settled = self._peers.is_settled
         self.actor_inbox.wake_at(self._peers.next_round)
+
+    def _inputs(self, peers: Peers) -> tuple[object, ...]:
+        """Return what the result of `_read_members` depends on, besides the applied index."""
+        return self._applier.generation, peers.lowest_release(), peers.origins.own
+
+    def _may_have_news(self) -> bool:
+        """Return False if another `_read_members` would only repeat the last one."""
+        if self._peers is None or not self._was_settled:
+            return True
+        return self._last_read != (self._applier.applied_index, self._inputs(self._peers))
 
     def _needs_members(self) -> bool:
         """Return whether the member list must be read before it is due.
@@ -364,7 +376,8 @@ class Transport(Actor):
         The read is retried soon if the database has not yet applied the index of the last
         PeersChanged.
         """
-        self._next_members = now + RETRY_SECONDS
+        self._next_members, self._last_read = now + RETRY_SECONDS, None
+        inputs = self._inputs(self._peers) if self._peers and self._was_settled else None
         if self._reader is None and exists(self._database_path):
             self._reader = Reader(self._database_path)
         if self._reader is not None and not self._lists_forced_out():
@@ -411,9 +424,9 @@ class Transport(Actor):
                 self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
                     self._tls.pages.update(*self._http_state)
-                self._record_tls_only(self._peers)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
+                    self._last_read = index, inputs
                     return
         self.actor_inbox.wake_at(self._next_members)
 

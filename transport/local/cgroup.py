@@ -195,6 +195,7 @@ def _number(path: Path) -> int:
 def _text(path: Path) -> str:
     """Return the contents of a /proc or cgroup file, or "" if the file is unreadable."""
     try:
-        return path.read_text(errors="surrogateescape")
+        with path.open("rb", buffering=0) as file:  # text mode costs more than the read
+            return file.read().decode(errors="surrogateescape")
     except OSError:
         return ""

@@ -10,7 +10,6 @@ Only the actor writes its histograms. Any process may read them, even after the 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
@@ -68,15 +67,6 @@ class Durations:
     def quantile(self, fraction: float) -> int | None:
         """Return a quantile in ns, interpolated within its bucket; None if nothing was counted."""
         return quantile(self.counts, fraction)
-
-
-def add(shm: SharedTable, name: str, which: Latency, durations_ns: list[int]) -> None:
-    """Add durations to one histogram of an actor: WAIT, WORK or FLUSH."""
-    first = shm.latency(name)
-    slots, buckets = shm.slots, first + which
-    for bits, count in Counter(map(int.bit_length, durations_ns)).items():
-        slots[buckets + bits] += count
-    slots[first + Latency.WAIT_NS + which // BUCKETS] += sum(durations_ns)
 
 
 def read(shm: SharedTable, name: str, which: Latency) -> Durations:

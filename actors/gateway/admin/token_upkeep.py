@@ -31,8 +31,8 @@ from trouped.kv.batch import Op
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
-EMPTY_SCAN_SECONDS: Final = 1.0
-"""The interval between scans while authentication is off and there are no tokens."""
+TOKEN_LATENESS: Final = 0.01
+"""The pause between two passes over the tokens, as a share of their TTL. It delays their expiry."""
 SCAN_ROWS: Final = 256
 RENEW_SECONDS_MIN: Final = 0.5
 
@@ -132,10 +132,7 @@ class TokenUpkeep:
         Called once per tick. With `deletes`, it also proposes to delete expired tokens.
         """
         now, ages = self._guard.now, self._ages
-        if now < self._next_scan and not self._guard.on:
-            return
-        stamps = self._scan(now)
-        self._next_scan = 0.0 if stamps or ages.first_seen else now + EMPTY_SCAN_SECONDS
+        stamps = self._scan(now) if now >= self._next_scan else {}
         if ages.first_seen.keys() != self._saved and not self._file.busy:
             self._saved = set(ages.first_seen)
             to_wall_clock = ages.wall_clock() - now
@@ -161,6 +158,7 @@ class TokenUpkeep:
             self._unseen.discard(stamp)
         self._cursor = rows[-1][0] if len(rows) == SCAN_ROWS else ""
         if not self._cursor:
+            self._next_scan = now + TOKEN_LATENESS * self._ttl
             ages.inheriting = False
             ages.forget(self._unseen)
         return stamps

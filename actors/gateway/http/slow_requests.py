@@ -43,7 +43,7 @@ from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.shm.recorder import Kind, Record, newest_number, oldest_ns, own_records
-from trouped.transport.shm.table import SharedTable
+from trouped.transport.shm.table import RECORDS, SharedTable
 
 KEPT_MAX: Final = 50
 OPEN_MAX: Final = 1000
@@ -102,6 +102,11 @@ class SlowRequests:
         self._traces: TraceExporter | None = None
         if context.config.enable_distributed_tracing:
             self._traces = TraceExporter(context.config, name, log)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether so many records await `poll` that they may soon be overwritten."""
+        return newest_number(self._shm, self._name) - self._seen > RECORDS // 8
 
     def poll(self, now: float) -> list[dict[str, Any]]:
         """Examine the requests answered since the last tick, and return the new slow ones."""

@@ -49,6 +49,8 @@ RESEND_BYTES_MAX: Final = 4 << 10
 """With more than this in flight, a batch is proposed again only once it is known to be lost."""
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
+MARK_SECONDS: Final = 5.0
+"""An empty batch costs as much as a write, so the pauses of a trickle of writes get none."""
 _AUTH_CHANGED: Final = -AUTH_OLD_REVISION.number
 
 
@@ -421,7 +423,7 @@ class Proposals:
         return max(seconds, now - oldest.proposed_at) if oldest else seconds
 
     def propose_mark_if_idle(self, now: float) -> None:
-        """After one second without writes, let the state machine delete this session's results.
+        """After a while without writes, let the state machine delete this session's results.
 
         The state machine stores each request's result in order to answer duplicates. It deletes the
         results below the session's low-water mark (the lowest unanswered request number), which
@@ -432,7 +434,7 @@ class Proposals:
             return
         if self._idle_since is None:
             self._idle_since = now
-        elif now - self._idle_since >= 1.0:
+        elif now - self._idle_since >= MARK_SECONDS:
             self._mark_sent = self._next_id
             self._propose_empty(0)
 

@@ -16,8 +16,10 @@ from trouped.policy.fair_queue import FairQueue
 
 SLICE_SECONDS: Final = 0.002
 READ_BYTES_MIN: Final = 4096
+TINY_BYTES: Final = 48
+"""Input up to this size, such as a ping or a keep-alive, is cheaper to handle than to queue."""
 SHORT_BYTES: Final = 256
-"""Input up to this size, such as a keep-alive, passes the queue while the slice lasts."""
+"""Input up to this size, such as a get, passes the queue while the slice lasts."""
 QUEUED_BYTES_MAX: Final = 4 << 20
 """Beyond this, input is handled at once, which bounds the memory."""
 
@@ -58,8 +60,8 @@ class ReadTurns:
     def has_read(self, reader: TurnTaker, nbytes: int) -> None:
         """Have the reader consume its input, now or in its turn."""
         queued = self._waiting.cost
-        may_pass = not queued or nbytes <= SHORT_BYTES
-        if (may_pass and self.spent_seconds < SLICE_SECONDS) or queued > QUEUED_BYTES_MAX:
+        may_pass = (not queued or nbytes <= SHORT_BYTES) and self.spent_seconds < SLICE_SECONDS
+        if may_pass or nbytes <= TINY_BYTES or queued > QUEUED_BYTES_MAX:
             self._consume(reader, nbytes)
             return
         if not queued:

@@ -61,6 +61,7 @@ HELD_BYTES_MAX: Final = 1 << 20
 WAIT_STEP: Final = 0.01
 TLS_HANDSHAKE: Final = b"\x16"
 TIMER_HORIZON: Final = 30.0  # bounds how long a timer entry keeps a closed connection alive
+TIMER_RESOLUTION: Final = 0.001  # uvloop runs a shorter timer at once, so the server would spin
 _CLIENT_GONE: Final = (
     errno.ECONNRESET,
     errno.EPIPE,
@@ -671,7 +672,8 @@ class ClientServer:
 
     def schedule(self, protocol: ClientProtocol) -> None:
         """Arrange for a protocol's `wake` to be called no later than it is due."""
-        due = min(protocol.due_at(), self.clock() + TIMER_HORIZON)
+        # Quiet connections share a wake-up on the full second.
+        due = min(protocol.due_at(), int(self.clock()) + TIMER_HORIZON)
         if due >= protocol.timer_at:
             return
         protocol.timer_at = due
@@ -685,7 +687,8 @@ class ClientServer:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_due = due
-            self._timer = self.loop.call_later(max(0.0, due - self.clock()), self._run_timers)
+            pause = max(TIMER_RESOLUTION, due - self.clock())
+            self._timer = self.loop.call_later(pause, self._run_timers)
 
     def _run_timers(self) -> None:
         self._timer = None

@@ -60,14 +60,14 @@ def test_light_input_never_waits() -> None:
 def test_short_input_overtakes_and_each_slice_handles_one_long_input() -> None:
     server = Server()
     first, *others = inputs = [bytes([number]) * 2 * SLICE_BYTES for number in range(4)]
-    sockets = [Socket(server, data) for data in (*inputs, b"short")]
+    sockets = [Socket(server, data) for data in (*inputs, b"short" * 20, b"ping")]
 
     waiting = []
     while server.due:
         server.due.pop()()
         waiting.append(sum(socket.waits for socket in sockets))
 
-    assert server.handled == [first, b"short", *others]
+    assert server.handled == [first, b"ping", b"short" * 20, *others]
     assert waiting == [2, 1, 0]
 
 

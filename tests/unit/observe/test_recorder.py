@@ -141,7 +141,6 @@ def test_waiting_and_working_are_counted_per_message(
     for number in range(10):
         gateway.links.send("raft-node", Propose(7, number, 1, b""))
         raft_node.handle()
-    raft_node.observer.publish()
 
     sample = fake.view().sample("raft-node")
 
@@ -167,7 +166,6 @@ def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
 
     kinds = [(record.kind, record.tag) for record in records(fake.shm, "raft-node")[before:]]
     assert kinds == [(Kind.IN, 3), (Kind.LOCAL, FLUSH_TAG), (Kind.LOCAL, TICK_TAG)]
-    raft_node.observer.publish()
     assert read(fake.shm, "raft-node", Latency.FLUSH).count == 1
 
 

@@ -251,7 +251,7 @@ def test_an_idle_session_proposes_its_mark_once(proposals: Proposals, wire: Wire
     proposals.flush(0.0)
     proposals.applied(1, [2])
 
-    for tenth in range(40):
+    for tenth in range(150):
         proposals.propose_mark_if_idle(tenth / 10)
 
     assert len(wire.sent) == 2
