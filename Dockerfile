@@ -8,16 +8,24 @@ ARG PYTHON_IMAGE=python:3.11-slim-trixie
 FROM ${PYTHON_IMAGE} AS build
 # `--build-arg PIP_NO_INDEX=1` installs only from the wheelhouse.
 ARG PIP_NO_INDEX
-# Optional dependencies, such as `s3` for backups to S3.
+# Optional dependencies, separated by commas: `s3` for backups to S3, `tracing`, `pytest`.
 ARG EXTRAS
 WORKDIR /src
 # An optional `wheelhouse` directory next to this file provides wheels for offline builds.
 # (LICENSE is copied too, because COPY fails if no source matches.)
 COPY LICENSE wheelhouse* /wheelhouse/
-COPY . .
+# Only wheels are accepted, because building a source archive would download unpinned tools.
+COPY deploy/locks /locks
 RUN python3 -m venv /opt/trouped \
-    && /opt/trouped/bin/pip install --no-cache-dir --find-links=/wheelhouse ".${EXTRAS:+[$EXTRAS]}" \
+    && /opt/trouped/bin/pip install --no-cache-dir --no-compile --find-links=/wheelhouse \
+        --require-hashes --only-binary=:all: \
+        $(printf ' --requirement=/locks/%s.txt' build runtime $(echo "$EXTRAS" | tr , ' '))
+COPY . .
+# The bytecode records its source's hash instead of its time, so that every build has the same.
+RUN /opt/trouped/bin/pip install --no-cache-dir --no-compile --no-index --no-build-isolation \
+        ".${EXTRAS:+[$EXTRAS]}" \
     && /opt/trouped/bin/pip uninstall --yes pip setuptools \
+    && python3 -m compileall -qf --invalidation-mode=checked-hash /opt/trouped/lib \
     && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint \
     && install -m 755 deploy/etcdutl.sh /opt/trouped/bin/etcdutl
 
@@ -26,6 +34,11 @@ FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="trouped" \
       org.opencontainers.image.description="An etcd-compatible key-value store" \
       org.opencontainers.image.licenses="Apache-2.0"
+# The official base images have no bytecode for the standard library, and a member's user cannot
+# write it. Without this step, every start of Python would compile the modules that it imports.
+RUN python3 -Bm compileall -q --invalidation-mode=checked-hash \
+    -x '/(site-packages|tests?|idlelib|lib2to3|pydoc_data|tkinter|turtledemo)/' \
+    "$(python3 -Bc 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # `--build-arg WITH_ETCDCTL=false` leaves etcdctl out, for offline builds.
 ARG WITH_ETCDCTL=true
 RUN case "$WITH_ETCDCTL" in \

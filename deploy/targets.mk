@@ -1,17 +1,20 @@
 PYTHON_IMAGE ?= python:3.11-slim-trixie
 IMAGE ?= trouped:latest
 
-.PHONY: manifest image image-test wheelhouse up down demo
+.PHONY: manifest image image-test lock wheelhouse up down demo
 
 image:          ## build the container image, using ./wheelhouse if it exists
 	docker build --build-arg PYTHON_IMAGE=$(PYTHON_IMAGE) -t $(IMAGE) .
 
-wheelhouse:     ## collect the wheels that the image needs, for an offline build
-	$(PYTHON) -m pip wheel --wheel-dir=wheelhouse . 'setuptools>=68' wheel
-	rm -f wheelhouse/trouped-*.whl
+lock:           ## pin the image's Python packages; UPGRADE=all, or UPGRADE='a b', takes the newest; needs uv
+	$(PYTHON) deploy/locks/update.py $(if $(filter all,$(UPGRADE)),--upgrade,$(UPGRADE:%=--upgrade-package=%))
 
-image-test:     ## build the image, and test it and the compose files; needs a container engine
-	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
+wheelhouse:     ## download the wheels that the image needs, with its EXTRAS, for an offline build
+	$(PYTHON) -m pip download --dest=wheelhouse --only-binary=:all: \
+	  $$(printf ' --requirement=deploy/locks/%s.txt' build runtime $$(echo '$(EXTRAS)' | tr , ' '))
+
+image-test:     ## build the image, and test it and the compose files; needs Docker, or root
+	$(PYTHON) -m pytest -m slow -rs tests/integration/image
 
 manifest:       ## copy the alerts into the chart, and generate the plain manifest from it; needs helm
 	cp deploy/prometheus/alerts.yaml deploy/helm/trouped/files/
