@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import Final
 
-from tests.support.image.engine import BASE, why_not
+from tests.support.image.engine import why_no_engine
 from tests.support.packaging.environment import NEWEST_PYTHON
 
 PROGRAMS: Final = {
@@ -48,5 +48,5 @@ def missing() -> Iterator[str]:
         yield "etcd 3.7.1: set ETCD_3_7 to the path of its binary, which has its etcdctl beside it"
     if os.geteuid():
         yield "root, for network namespaces, mounts and cgroups"
-    if reason := why_not(BASE):
+    if reason := why_no_engine():
         yield f"containers: {reason}"

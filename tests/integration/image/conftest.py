@@ -5,27 +5,48 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
-from tests.support.image.engine import BASE, BUILD_SECONDS, ROOT, copy_checkout, docker, why_not
+from tests.support.deploy.node import Node
+from tests.support.image.build import copy_checkout
+from tests.support.image.engine import BUILD_SECONDS, docker, running_engine, why_no_engine, why_not
 from tests.support.packaging.environment import make_dist
 from trouped import __version__
 
 
-@pytest.fixture(scope="session")
-def checkout(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of the sources with a wheelhouse. Skips the test if no image can be built here."""
-    if reason := why_not(BASE):
+@pytest.fixture(scope="package")
+def engine() -> Iterator[Node | None]:
+    """The node of the tests' own engine, or None if the engine is the user's."""
+    if reason := why_no_engine():
         pytest.skip(reason)
+    with running_engine() as node:
+        yield node
+
+
+@pytest.fixture(autouse=True)
+def engines_network(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Lets a test reach its containers. Downloads belong in fixtures of a wider scope."""
+    node = request.getfixturevalue("engine") if "engine" in request.fixturenames else None
+    with node.network() if node else nullcontext():
+        yield
+
+
+@pytest.fixture(scope="package")
+def checkout(engine: Node | None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of the sources with a wheelhouse."""
     folder = tmp_path_factory.mktemp("checkout")
     copy_checkout(folder)
     return folder
 
 
-@pytest.fixture(scope="session")
-def image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> str:
+@pytest.fixture(scope="package")
+def image(
+    engine: Node | None, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> str:
     """The image that `make dist` saves, or else TROUPED_TEST_IMAGE."""
     if given := os.environ.get("TROUPED_TEST_IMAGE"):
         if reason := why_not(given):
@@ -33,8 +54,6 @@ def image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         return given
     source = tmp_path_factory.mktemp("release") / "source"
     shutil.copytree(request.getfixturevalue("checkout"), source, symlinks=True)
-    for name in ("Makefile", ".gitignore"):
-        shutil.copy(ROOT / name, source)
     command = make_dist("BUILDERS=docker", "PIP_NO_INDEX=1")
     subprocess.run(command, cwd=source, check=True, timeout=BUILD_SECONDS)
     docker("rmi", f"trouped:{__version__}")

@@ -1,9 +1,7 @@
-"""Runs `docker` commands and prepares builds. DOCKER_HOST selects the engine.
+"""Provides a Docker engine, and runs `docker` commands on it.
 
-Without a registry, import a base image from `debootstrap` with the tests' version of Python, and
-name it in `PYTHON_IMAGE`. `TROUPED_TEST_IMAGE` names an image that is already built. The base must
-install etcdctl 3.5, as Debian 13 does. `PROMETHEUS_IMAGE` and `GRAFANA_IMAGE` replace the demo's
-images.
+The engine is the user's own if one answers. Otherwise the tests start one in its own namespaces.
+That one reaches no registry, so base.sh provides its base image.
 """
 
 from __future__ import annotations
@@ -11,10 +9,14 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+
+import pytest
+
+from tests.support.deploy.node import TREE, Node, running_node, why_no_node
 
 ROOT: Final = Path(__file__).parents[3]
 BASE: Final = os.environ.get("PYTHON_IMAGE", "python:3.11-slim-trixie")
@@ -71,20 +73,30 @@ def why_not(*images: str) -> str:
     return ""
 
 
-def copy_checkout(folder: Path) -> None:
-    """Copy what a build and the compose files need, and add a wheelhouse if there is none."""
-    ignored = shutil.ignore_patterns("__pycache__", "*.pyc")
-    lines = (ROOT / ".dockerignore").read_text().splitlines()
-    names = {line[1:].partition("/")[0] for line in lines if line.startswith("!")}
-    for name in (*names, "Dockerfile", ".dockerignore", "compose.yaml", "compose.tls.yaml"):
-        if (ROOT / name).is_dir():
-            shutil.copytree(ROOT / name, folder / name, ignore=ignored, symlinks=True)
-        elif (ROOT / name).exists():
-            shutil.copy(ROOT / name, folder / name)
-    wheelhouse = folder / "wheelhouse"
-    if not wheelhouse.exists():
-        wheels = [".", "setuptools>=68", "wheel"]
-        command = [sys.executable, "-m", "pip", "wheel", "-q", f"--wheel-dir={wheelhouse}", *wheels]
-        subprocess.run(command, cwd=folder, check=True, timeout=600)
-    for wheel in wheelhouse.glob("trouped-*.whl"):
-        wheel.unlink()
+def why_no_engine() -> str:
+    """Return why `running_engine` cannot work here, or "" if it can."""
+    if not (absent := why_not()):
+        return why_not(BASE)
+    missing = " and ".join(name for name in ("apt-get", "micromamba") if not shutil.which(name))
+    reason = why_no_node("docker") or (missing and f"the tests' own base image needs {missing}")
+    return reason and f"{absent}; {reason}"
+
+
+@contextmanager
+def running_engine() -> Iterator[Node | None]:
+    """Let `docker` reach an engine with the base image. Yields its node, or None for the user's."""
+    if not why_not():
+        yield None
+        return
+    with running_node("docker") as node, pytest.MonkeyPatch.context() as patch:
+        client = node.folder / "client"
+        client.mkdir()
+        (client / "docker").symlink_to(TREE / "usr/bin/docker")
+        (client / "cli-plugins").symlink_to(TREE / "usr/libexec/docker/cli-plugins")
+        patch.setenv("PATH", str(client), prepend=os.pathsep)
+        patch.setenv("DOCKER_CONFIG", str(client))
+        patch.setenv("DOCKER_HOST", node.docker_host)
+        patch.delenv("DOCKER_CONTEXT", raising=False)
+        script = Path(__file__).with_name("base.sh")
+        subprocess.run([script, TREE, BASE], check=True, timeout=BUILD_SECONDS)
+        yield node
