@@ -1,11 +1,13 @@
-"""Helpers that configure a cluster to run a released version, optionally with peer TLS."""
+"""Helpers that run a cluster on a released version, and change a member's release."""
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 from tests.support.certificates import Authority
-from trouped.pytest_trouped.cluster import Cluster
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 
 def peer_tls_flags(folder: Path) -> list[str]:
@@ -19,3 +21,17 @@ def of_release(cluster: Cluster, binary: str) -> Cluster:
     for member in cluster.members:
         member.binary = binary
     return cluster
+
+
+def troupectl(binary: str, *arguments: str | Path) -> int:
+    """Run the troupectl of the same release as a `trouped` program, and return its exit code."""
+    return subprocess.call([Path(binary).with_name("troupectl"), *arguments], timeout=120)
+
+
+def start_as(member: ClusterMember, binary: str) -> None:
+    """Start a stopped member with another release, and wait as docs/operate/upgrade.md says."""
+    member.binary = binary
+    member.spawn()
+    member.wait_ready()  # cheaper than polling with troupectl
+    health = ["health", "--local", f"--data-dir={member.data_dir}"]
+    eventually(lambda: troupectl(binary, *health) == 0, f"{member.name} is healthy", 60.0)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.compat.upgrade.releases import PEERS
-from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags
+from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags, start_as
 from tests.support.cluster_faults.direct_links import wait_joined
 from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.links import keyed
@@ -58,9 +58,7 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         load.wait_for(WRITES)
         member.terminate(30)
         load.wait_for(WRITES)
-        member.binary = binary
-        member.spawn()
-        member.wait_ready()
+        start_as(member, binary)
 
 
 @pytest.mark.parametrize(
