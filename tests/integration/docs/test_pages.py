@@ -17,7 +17,7 @@ from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
 from trouped.supervisor.isolate import messages_page
 
-PATTERNS = ("*.md", "docs/*/*.md", "*/DESIGN.md", "src/*/*/DESIGN.md", "[a-z]*/README.md")
+PATTERNS = ("*.md", "docs/*/*.md", "[a-z]*/[A-Z]*.md", "src/*/*/DESIGN.md")
 PAGES = sorted({path.resolve() for pattern in PATTERNS for path in ROOT.glob(pattern)})
 FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
