@@ -111,9 +111,26 @@ def look_up(host: str) -> tuple[str, ...]:
 
 def resolve(host: str) -> tuple[str, ...]:
     """Return a host's addresses, IPv4 first. Blocks, and raises OSError or UnicodeError."""
-    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    found = socket.getaddrinfo(_qualified(host), None, type=socket.SOCK_STREAM)
     found.sort(key=lambda entry: entry[0] != socket.AF_INET)
     return tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
+
+
+def _qualified(host: str) -> str:
+    """Return this machine's fully qualified name if `host` abbreviates it, and otherwise `host`.
+
+    A pod's hosts file has its current address, but not under POD.SERVICE.NAMESPACE.svc. For that
+    name, the cluster's DNS may still give the address of the previous pod.
+    """
+    own = socket.gethostname()
+    if not host.startswith(own.partition(".")[0] + "."):
+        return host
+    try:
+        *_, name, address = socket.getaddrinfo(own, None, flags=socket.AI_CANONNAME)[0]
+    except socket.gaierror:  # a machine's name need not resolve
+        return host
+    is_loopback = ipaddress.ip_address(address[0]).is_loopback
+    return name if name.startswith(f"{host}.") and not is_loopback else host
 
 
 def local_address(target: str) -> str:

@@ -1,7 +1,8 @@
 """Lets a member that has returned at a new address be reached while its peers' DNS is stale.
 
 Its pings carry a *hint*: the address to which its own resolver maps the host name in its peer URL.
-A peer that gets no answer at the addresses that it knows tries the hint too.
+In a pod, that comes from the hosts file (address.py). A peer that gets no answer at the addresses
+that it knows tries the hint too.
 
 A hint is only a second answer to a DNS query. It counts only from a ping that has passed all
 checks, and the connection to it must pass the same checks of certificate, key, IDs and origin as

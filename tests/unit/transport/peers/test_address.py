@@ -121,3 +121,29 @@ def test_inherited_unix_socket_is_adopted(tmp_path: Path) -> None:
 
         assert puller.poll(5000)
         assert puller.recv() == b"hello"
+
+
+@pytest.mark.parametrize(
+    ("host", "own", "expected"),
+    [
+        pytest.param("m1.db.prod.svc", "10.0.0.2", "10.0.0.2", id="own name"),
+        pytest.param("m2.db.prod.svc", "10.0.0.2", "10.0.0.1", id="peer"),
+        pytest.param("m1.db.test.svc", "10.0.0.2", "10.0.0.1", id="another namespace"),
+        pytest.param("m1.db.pro", "10.0.0.2", "10.0.0.1", id="part of a label"),
+        pytest.param("m1.db.prod.svc", "127.0.1.1", "10.0.0.1", id="loopback"),
+        pytest.param("m1.db.prod.svc", "", "10.0.0.1", id="not in the hosts file"),
+    ],
+)
+def test_a_pod_finds_its_own_address_despite_stale_dns(monkeypatch, host, own, expected) -> None:
+    full = "m1.db.prod.svc.cluster.local"
+
+    def getaddrinfo(name, *_, **__):
+        canonical, address = (full, own) if name in ("m1", full) else (name, "10.0.0.1")
+        if not address:
+            raise socket.gaierror
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, canonical, (address, 0))]
+
+    monkeypatch.setattr(socket, "gethostname", lambda: "m1")
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+
+    assert peer_address.resolve(host) == (expected,)
