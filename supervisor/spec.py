@@ -45,7 +45,7 @@ class ChildSpec:
     start_within: float = 60.0
     stuck_after: float = 4.0
     allowances: Mapping[int, float] = field(default_factory=dict)
-    oom_score_adj: int = 0
+    oom_score_adj: int = 0  # relative to the inherited score (spawn/child.py)
     nice: int = 0
     keeps_lock: bool = False
     listens: tuple[str, ...] = ()

@@ -35,6 +35,7 @@ from trouped.transport.local.log import Logger
 
 CRASH_EXIT_CODE: Final = 70
 ORPHAN_EXIT_CODE: Final = 71
+OOM_SCORE_MAX: Final = 1000
 SWITCH_INTERVAL_SECONDS: Final = 0.0002
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -98,7 +99,7 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
     setproctitle.setproctitle(title)
     setproctitle.setthreadtitle(context.name[:15])
     if order["oom_score_adj"]:
-        _set_oom_score(order["oom_score_adj"])
+        _raise_oom_score(order["oom_score_adj"])
     if order["nice"]:
         os.nice(order["nice"])
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
@@ -125,13 +126,21 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
     os._exit(code)
 
 
-def _set_oom_score(score: int) -> None:
-    """Make the OOM killer prefer this process. Raising the score needs no privilege."""
+def raised_oom_score(inherited: int, increase: int) -> int:
+    """Return an actor's oom_score_adj. A member that is protected or exempt stays so."""
+    if inherited == -OOM_SCORE_MAX:
+        return inherited
+    # Shrink the steps to the room below the ceiling, so that the actors keep their order.
+    room = -inherited if inherited < 0 else OOM_SCORE_MAX - inherited
+    return inherited + increase * room // OOM_SCORE_MAX
+
+
+def _raise_oom_score(increase: int) -> None:
+    """Make the OOM killer prefer this process to the supervisor. This needs no privilege."""
     try:
-        descriptor = os.open("/proc/self/oom_score_adj", os.O_WRONLY | os.O_CLOEXEC)
-        try:
-            os.write(descriptor, str(score).encode())
-        finally:
-            os.close(descriptor)
+        with open("/proc/self/oom_score_adj", "r+b", buffering=0) as file:
+            score = raised_oom_score(int(file.read()), increase)
+            file.seek(0)
+            file.write(b"%d" % score)
     except OSError:
-        return  # /proc is read-only: keep the default score
+        return  # /proc is read-only: keep the inherited score

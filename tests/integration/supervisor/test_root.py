@@ -19,6 +19,7 @@ from tests.support.supervisor.toy_actor import ANSWER_NS, LINES, LONG_TAG
 from tests.support.supervisor.toys import ToyMember, eventually, is_running
 from trouped.actors.wire import WIRE
 from trouped.pytest_trouped.member import freeze_all
+from trouped.supervisor.spawn.child import raised_oom_score
 from trouped.supervisor.spawn.pid1 import IGNORED
 from trouped.transport.shm.table import Cell, State
 
@@ -73,8 +74,9 @@ def test_a_child_gets_its_nice_value_and_oom_score(
     report, plain = shared_member.self_report("snapshotter"), shared_member.self_report("lessor")
 
     assert report["nice"] == plain["nice"] + 10
-    assert report["oom_score_adj"] == "300"
-    assert plain["oom_score_adj"] != "300"
+    inherited = int(Path("/proc/self/oom_score_adj").read_text())
+    assert int(report["oom_score_adj"]) == raised_oom_score(inherited, 300)
+    assert int(plain["oom_score_adj"]) == inherited
 
 
 def test_children_ignore_the_signals_of_the_terminal(shared_member: ToyMember) -> None:
