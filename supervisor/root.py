@@ -378,7 +378,13 @@ class RootActor(pykka.ThreadingActor):
             decision = Escalate(os.WEXITSTATUS(status))
         if decision == Escalate(REMOVED_EXIT_CODE):  # not a crash: no report, and exit code 0
             self._shm.set(name, Cell.STATE, State.STOPPED)
-            self._sink.log("info", "this member was removed from its cluster, stopping")
+            self._sink.log(
+                "info",
+                "this member was removed from its cluster, stopping",
+                advice="to join again, start with an empty data directory, after `etcdctl member "
+                "add` or with --manage-members; in Kubernetes, delete the pod's "
+                "PersistentVolumeClaim and then the pod, or lower the replicas to retire it",
+            )
             self._begin_stop()
             return
         shm = self._shm.copy()  # copied before a restart resets the child's slots

@@ -157,7 +157,8 @@ def _remedy(directory: Path, error: OSError) -> str:
     return (
         f"the member runs as user {user}, which must own {directory.absolute()}: create the "
         f"directory and `chown -R {user}` it (for a bind mount, on the host), or run the member "
-        "as its owner (docker run --user, or runAsUser in Kubernetes)"
+        f"as its owner (docker run --user); in Kubernetes, set `fsGroup: {os.getegid()}` or "
+        "runAsUser in the pod's securityContext"
     )
 
 

@@ -37,5 +37,8 @@ def start_error(error: OSError) -> StartError:
     text, advice = f"{error.filename}: {(error.strerror or '').lower()}", ""
     if isinstance(error, PermissionError):
         user = f"{os.geteuid()}:{os.getegid()}"
-        advice = f"the member runs as user {user}, which must own this: `chown -R {user}` it"
+        advice = (
+            f"the member runs as user {user}, which must own this: `chown -R {user}` it; in "
+            f"Kubernetes, set `fsGroup: {os.getegid()}` in the pod's securityContext"
+        )
     return StartError(text, "cannot use a file that the member needs", advice=advice)

@@ -94,6 +94,7 @@ def test_a_single_member_grows_to_three_and_is_then_removed(tmp_path: Path) -> N
         assert names(cluster, second) == {"m2", "m3"}
         first.spawn()  # with the data it had
         assert first.process.wait(60) == 0
+        assert "delete the pod's PersistentVolumeClaim" in first.log.rpartition(REMOVED)[2]
 
 
 def _try_change(do: Callable[[], object]) -> bool:

@@ -56,6 +56,7 @@ def test_only_the_default_client_url_in_a_container_gets_advice(
     ("number", "remedy"),
     [
         (errno.EACCES, f"chown -R {os.geteuid()}:{os.getegid()}"),
+        (errno.EACCES, f"fsGroup: {os.getegid()}"),
         (errno.EROFS, "mount a writable volume"),
     ],
 )
