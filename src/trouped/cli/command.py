@@ -79,6 +79,8 @@ class Command(NamedTuple):
     """The flags whose variables direct a command of target MEMBER to the network."""
     prefers_endpoints: bool = False
     """Whether those variables win over ETCD_DATA_DIR, as for a report on the whole cluster."""
+    probes_members: bool = False
+    """Whether it connects to client URLs, and so obeys the TLS flags, even on a LOCAL_MEMBER."""
     reads_argument: bool = False
     """Whether an argument names a file that the command works on instead of its target."""
     local_flags: tuple[str, ...] = ()

@@ -142,11 +142,13 @@ def _resolve(
         if not (is_remote or is_local):
             is_remote = is_fallback = not expects_local_member()
         target = target if is_remote else LOCAL_MEMBER
-    _report_unused(command, target, typed_shared)
+    # Not the login: its variables may hold the password for another cluster.
+    tls = [one for one in shared.CONNECTION if command.probes_members and one.name in shared.TLS]
+    _report_unused(command, target, typed_shared - {flag.name for flag in tls})
     if values.get("json") and command.formats:
         values["write-out"] = "json"
     overridden = {*values, *(shared.ADDRESSES if typed & shared.ADDRESSES else ())}
-    readable = (*command.output_flags, *target.flags) if command.target.flags else ()
+    readable = (*command.output_flags, *target.flags, *tls) if command.target.flags else ()
     unset = (flag for flag in readable if flag.name not in overridden)
     values |= _variables(unset, environ, is_strict=is_remote)
     defaults = {one.name: one.default for group in (*shared.GROUPS, command.flags) for one in group}

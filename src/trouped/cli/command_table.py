@@ -114,6 +114,7 @@ _LOAD: Final = (
     _inspection(
         "doctor", "", "say what is wrong with the cluster, why, and what to do",
         "--endpoints m1:2379,m2:2379,m3:2379", "tools.doctor:run", prefers_endpoints=True,
+        probes_members=True,
         flags=(Option("bundle", "string", "", "also save what a bug report needs to this file"),),
         details="It needs no quorum. Name all members to see both sides of a partition.\n"
                 "Exit codes: 0 no critical finding, 1 a critical one, 2 invalid flag."),

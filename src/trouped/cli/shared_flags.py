@@ -53,6 +53,7 @@ GROUPS: Final = (SELECTION, FORMAT, CONNECTION, (HEX, *TIMEOUTS, *GRPC, DEBUG))
 
 ADDRESSES: Final = frozenset({"endpoints", "discovery-srv"})
 LOGIN: Final = frozenset({"user", "password", "auth-jwt-token"})
+TLS: Final = frozenset({"cacert", "cert", "key", "insecure-skip-tls-verify"})
 CONNECTING: Final = frozenset(flag.name for flag in CONNECTION)
 REMOTE_ONLY: Final = CONNECTING | {"fault-key"}
 SELECTING: Final = frozenset(flag.name for flag in SELECTION)

@@ -65,6 +65,8 @@ def coverage(name: str, probes: list[Probe]) -> tuple[list[str], list[str]]:
     advertised = [one for one in probes if one.is_advertised]
     if not advertised:
         unchecked.append(f"{name}'s advertised client URL: no member has reported it.")
+    if any(Step.READ in one.seconds for one in advertised):  # a certificate may name only that URL
+        probes = [one for one in probes if one.is_advertised or one.has_arrived]
     for one in advertised if any(Step.WRITE in one.seconds for one in advertised) else probes:
         passed = [step for step in (Step.READ, Step.WRITE) if step in one.seconds]
         if passed and not one.has_failed:

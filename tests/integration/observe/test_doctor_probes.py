@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.certificates import Authority
 from tests.support.diagnosis.lab import doctor
 from tests.support.member.scrapes import scrape
 from tests.support.observe.cluster import enable_auth
@@ -73,6 +74,22 @@ def test_password_goes_only_to_the_expected_member(tmp_path: Path) -> None:
         assert not any(float(line.split()[-1]) for line in logins)
         assert probe(member, user="root", password="wrong").outcome is Outcome.SKIPPED
         assert probe(member, **LOGIN).outcome is Outcome.PASSED
+
+
+def test_a_local_doctor_probes_with_the_variables_of_a_pod(tmp_path: Path, monkeypatch) -> None:
+    authority, port = Authority(tmp_path / "ca"), free_port()
+    pair, url = authority.issue("server", hosts=["localhost"]), f"https://localhost:{port}"
+    files = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
+    member = Member(tmp_path, flags=[*files, f"--advertise-client-urls={url}", "--bcrypt-cost=4"])
+    plain, listen = member.command, f"--listen-client-urls=https://127.0.0.1:{port}"
+    member.command = lambda: [*plain(), f"{listen},{member.url}"]
+    monkeypatch.setenv("ETCDCTL_CACERT", str(authority.path))
+    with member:
+        enable_auth(member, "secret")
+        report = doctor("--local", f"--data-dir={member.data_dir}")
+
+    assert f"read at {url}" in str(report["checked"])
+    assert "cert" not in str(report["unchecked"])
 
 
 def test_wrong_advertised_url_is_named_and_the_endpoint_is_probed(tmp_path: Path) -> None:

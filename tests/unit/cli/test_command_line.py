@@ -219,3 +219,13 @@ def test_endpoints(text: str, prefers_tls: bool, expected: tuple[object, ...]) -
 def test_bad_endpoints_are_refused(text: str) -> None:
     with pytest.raises(CommandError, match="invalid endpoint"):
         parse_endpoint(text, prefers_tls=False)
+
+
+def test_a_local_doctor_takes_the_tls_settings_but_no_password(capsys) -> None:
+    environ = {"ETCDCTL_ENDPOINTS": "https://m1", "ETCDCTL_CACERT": "ca", "ETCDCTL_USER": "a:b"}
+
+    arguments = parse("doctor --local --cert own", **environ)
+
+    assert not arguments.is_remote
+    assert [arguments.flags[name] for name in ("cacert", "cert", "user")] == ["ca", "own", ""]
+    assert capsys.readouterr().err == ""

@@ -56,7 +56,7 @@ class Prober:
     def __init__(self, config: ClientConfig, flags: Mapping[str, Any]) -> None:
         """`flags` supply the TLS settings if no endpoint of `config` has needed them."""
         self._config = config
-        self._flags = flags
+        self._tls_or_error = _load_tls(config, flags)  # now, while root can still read its files
         self._seconds = max(SECONDS_MIN, config.command_seconds - 1)
 
     def probe(
@@ -100,11 +100,21 @@ class Prober:
         return probe
 
     def _tls(self) -> ssl.SSLContext:
-        if isinstance(self._config.tls, ssl.SSLContext):
-            return self._config.tls
-        if not any(self._flags[name] for name in ("cacert", "cert", "insecure-skip-tls-verify")):
-            raise CommandError("it needs --endpoints and the TLS flags")
-        return tls_context(self._flags, "h2")
+        if isinstance(self._tls_or_error, str):
+            raise CommandError(self._tls_or_error)
+        return self._tls_or_error
+
+
+def _load_tls(config: ClientConfig, flags: Mapping[str, Any]) -> ssl.SSLContext | str:
+    """Return the TLS settings, or why URLs that need them cannot be probed."""
+    if isinstance(config.tls, ssl.SSLContext):
+        return config.tls
+    if not any(flags.get(name) for name in ("cacert", "cert", "insecure-skip-tls-verify")):
+        return "it needs --cacert, and --cert under mTLS"
+    try:
+        return tls_context(flags, "h2")
+    except CommandError as error:
+        return str(error)
 
 
 def may_send_credentials(config: ClientConfig, endpoint: Endpoint) -> bool:
