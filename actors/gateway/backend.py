@@ -187,6 +187,7 @@ class GatewayBackend:
         The backup may be newer than the view in which the caller was authorized. If users or roles
         have changed by the time it is complete, the caller is authorized again.
         """
+        early_index = self._status.raft.early_index
 
         def authorize(auth: int | None) -> None:
             with self.reader.view() as view:
@@ -196,6 +197,13 @@ class GatewayBackend:
 
         def serve(view: View, call: Call) -> None:
             self.guard.check_root(call, view)
+            if view.applied_index < early_index:
+                self._actor.log.warning(
+                    "the snapshot may miss writes that a follower has acknowledged",
+                    applied_index=view.applied_index,
+                    awaited_index=early_index,
+                    advice="save another one once this member is healthy",
+                )
             self.backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
 
         self._read_own_state(call, serve)

@@ -128,6 +128,15 @@ class FollowerAhead(_Scripted):
             await self._put(near)
             await asyncio.gather(*(self._put(near, after=0.003 * n) for n in range(20)))
 
+            await asyncio.sleep(0.5)
+            assert not leader.has_logged("the snapshot may miss writes")
+            await self._put(near)
+            with links.cut_off(leader):
+                async with far.stream("Maintenance/Snapshot") as receive:
+                    await receive()
+                assert leader.applied_index < follower.applied_index
+                await leader.await_log("the snapshot may miss writes")
+
     async def _put(self, client: Client, after: float = 0.0) -> int:
         await asyncio.sleep(after)
         began = self.cluster.scheduler.now
