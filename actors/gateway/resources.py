@@ -55,7 +55,7 @@ class Resources:
         gateways = (each for each in shm.names if each.startswith("gateway-"))
         others = [OtherGateway(shm, each) for each in gateways if each != name]
         self.memory = ResponseMemory(
-            lambda: response_capacity(usable_memory_bytes(), 1 + len(others)),
+            lambda: response_capacity(usable_memory_bytes(), config),
             self.shared,
             others,
             actor.log.warning,

@@ -169,7 +169,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         HeaderCheck(status),
         endpoints,
         backend,
-        local.proposals.is_congested,
+        lambda: local.proposals.is_congested(saves_memory=config.saves_memory),
         holds=not is_published,
     )
     startup.listen_if_protected()

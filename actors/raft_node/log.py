@@ -230,7 +230,8 @@ class DurableLog:
         need the entries (snapshot_sends.py).
         """
         log, free_bytes = self._log, self.wal.free_bytes()
-        full = log.size_bytes > min(MEMORY_BYTES_MAX, free_bytes)
+        divisor = 2 if self._config.saves_memory else 1
+        full = log.size_bytes > min(MEMORY_BYTES_MAX // divisor, free_bytes)
         if index <= log.snapshot.metadata.index or index < self._configurations[0][0]:
             return
         is_due = full or self._damaged_segment in self.wal.numbers
@@ -250,7 +251,7 @@ class DurableLog:
         self._snapshot_index, log.snapshot = index, snapshot
         keep_from = index - self._config.snapshot_catchup_entries
         if full:
-            tail_bytes = min(TAIL_BYTES, (free_bytes + log.size_bytes) // 4)
+            tail_bytes = min(TAIL_BYTES // divisor, (free_bytes + log.size_bytes) // 4)
             keep_from = max(keep_from, self._before_tail(index, tail_bytes))
         log.compact(int(min(keep_from, kept_from(log.size_bytes))))
         self.retention.release(log.first_index - 1)

@@ -142,7 +142,7 @@ class Snapshotter(Actor):
         return (
             self._checkpoint_requested
             or self._latest.log_bytes - self._copied >= COPY_BYTES
-            or grown >= LOG_BYTES_MAX
+            or grown >= LOG_BYTES_MAX // (2 if self.context.config.saves_memory else 1)
         )
 
     @handles(SendSnapshot)

@@ -97,8 +97,10 @@ class S3Bucket:
         with self._errors("write", name):
             upload_id = self._request("create_multipart_upload", **new)["UploadId"]
         upload = {**self._key(name), "UploadId": upload_id}
+        parts = chain(iter([first]), parts)
+        del first  # an exhausted iterator frees its list, so the part is not kept to the end
         try:
-            self._upload_parts(name, token, upload, chain([first], parts))
+            self._upload_parts(name, token, upload, parts)
         except BaseException:
             # The first error is the one to report. A lifecycle rule removes what remains.
             with suppress(ArchiveError), self._errors("abort", name):
@@ -317,7 +319,7 @@ def _parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         pending += chunk
         while len(pending) >= PART_BYTES:
-            yield bytes(pending[:PART_BYTES])
+            yield bytes(memoryview(pending)[:PART_BYTES])
             del pending[:PART_BYTES]
     if pending:
         yield bytes(pending)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from trouped.base.flag import DEFAULT
 from trouped.net.go_syntax import HOUR, SECOND, duration_error, parse_duration
 from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_port
+from trouped.policy.memory import needed_bytes, saves_memory
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.feature_gates import resolve_gates
@@ -50,8 +51,8 @@ def complete(config: Config) -> Config:
         config = replace(config, force_new_cluster=survivor == config.name)
         if not config.force_new_cluster:
             warnings += (("--force-new-cluster-on names another member", {"name": survivor}),)
-    cores = host_limits.usable_cores()
-    gateways, standbys = _gateways(config.gateways, cores)
+    cores, memory_bytes = host_limits.usable_cores(), host_limits.usable_memory_bytes()
+    config = _with_gateways(config, cores, memory_bytes)
     return replace(
         config,
         data_dir=data_dir,
@@ -63,8 +64,7 @@ def complete(config: Config) -> Config:
         watch_progress_notify_interval_seconds=max(
             0.1, config.watch_progress_notify_interval_seconds
         ),
-        gateways=gateways,
-        standby_gateways=standbys,
+        saves_memory=saves_memory(memory_bytes, config),
         cores=cores,
         warnings=warnings,
     )
@@ -80,19 +80,23 @@ def _replacements_for_zeros(config: Config) -> dict[str, Any]:
     return found
 
 
-def _gateways(given: int, cores: int) -> tuple[int, int]:
-    """Return the number of active gateway actors and the number of standby gateways.
+def _with_gateways(config: Config, cores: int, memory_bytes: int) -> Config:
+    """Return `config` with the numbers of active gateway actors and of standby gateways.
 
     A standby gateway is a spare that serves HTTP endpoints and new clients while the active gateway
     is stuck.
 
-    `given` is the value of --gateways. If it is not 0, it is the number of active gateways, and
-    there is no standby. Otherwise the number depends on the available cores and memory, and one
-    standby is added if that number is 1. Two or more active gateways need no standby, because the
-    others keep serving while one is stuck.
+    If --gateways is not 0, there is no standby. Otherwise the number depends on the available cores
+    and memory, and one standby is added if that number is 1. Two or more active gateways need no
+    standby, because the others keep serving while one is stuck.
     """
-    gateways = given or host_limits.default_gateways(cores, host_limits.usable_memory_bytes())
-    return gateways, int(not given and gateways == 1)
+    if config.gateways:
+        return config
+    gateways = host_limits.default_gateways(cores, memory_bytes)
+    # Fewer than two would save nothing, because of the standby.
+    while gateways > 2 and 0 < memory_bytes < needed_bytes(replace(config, gateways=gateways)):
+        gateways -= 1
+    return replace(config, gateways=gateways, standby_gateways=int(gateways == 1))
 
 
 def _retention(mode: str, text: str) -> tuple[float, int]:

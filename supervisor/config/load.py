@@ -106,6 +106,7 @@ def _raw_config(settings: FlagValues) -> Config:
         **{flag.field: field_value(flag, values[name]) for name, flag in SETTINGS.items()},
         initial_cluster={},
         standby_gateways=0,
+        saves_memory=False,
         cores=0,
         auto_compaction_seconds=0.0,
         auto_compaction_revisions=0,

@@ -56,8 +56,7 @@ def warn_if_unreachable(config: Config, environ: Mapping[str, str], sink: LogSin
 
 def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) -> None:
     """Log a warning if the member has less memory than it needs under load. 0 means unknown."""
-    gateways = config.gateways + config.standby_gateways
-    if 0 < memory_bytes < (needed := needed_bytes(gateways)):
+    if 0 < memory_bytes < (needed := needed_bytes(config)):
         from trouped.observe import units  # imported late, to keep it out of the startup
 
         fewer = ", or lower --gateways" if config.gateways > 1 else ""

@@ -145,8 +145,10 @@ class Proposals:
         """The size of the writes that are queued or in flight."""
         return self.queue.size + self._outstanding_bytes
 
-    def is_congested(self) -> bool:
-        """Whether the queued writes total CREDIT_BYTES or more, so large requests should wait."""
+    def is_congested(self, *, saves_memory: bool) -> bool:
+        """Whether so many bytes of writes are pending that large requests should wait."""
+        if saves_memory:
+            return self.unanswered_bytes >= CREDIT_BYTES // 8
         return self.queue.size >= CREDIT_BYTES
 
     def held_back(self) -> Counter[str]:

@@ -45,6 +45,7 @@ class ActorConfig(Settings[str]):
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> ActorConfig:
         """Build the settings from decoded JSON, converting lists to tuples."""
+        values = {"saves_memory": False, **values}  # recordings of 0.6 lack it
         return cls(**{name: _with_tuples(values[name]) for name in field_names(cls)})
 
 

@@ -488,6 +488,7 @@ class Settings(Generic[U]):
     # Derived from the flags by supervisor/config/defaults.py.
     initial_cluster: Mapping[str, tuple[str, ...]]  # name -> peer URLs; empty with discovery
     standby_gateways: int  # in addition to `gateways`; see actors/gateway/balance.py
+    saves_memory: bool  # smaller caches and queues; see policy/memory.py
     cores: int  # CPU cores available to this member
     auto_compaction_seconds: float  # history to keep in periodic mode; 0 keeps all
     auto_compaction_revisions: int  # history to keep in revision mode; 0 keeps all

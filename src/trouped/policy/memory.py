@@ -1,26 +1,70 @@
-"""Divides a member's memory between its actors and the responses to clients."""
+"""Divides a member's memory between its actors, their caches and the responses to clients.
+
+The sizes are measured peaks of memory that the kernel cannot reclaim. A `memory_bytes` of 0 means
+that the member's memory is unknown.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
+
+from trouped.base.settings import Settings
 
 ACTORS_BYTES: Final = 176 << 20
-"""What the processes other than gateways take under a load of writes, with their caches full."""
+"""What every member's processes, except gateways, take under writes, with halved caches."""
 GATEWAY_BYTES: Final = 40 << 20
 """What a gateway takes apart from responses, with the caches of its database connections full."""
+RELEASED_BYTES: Final = 8 << 20
+"""How much of those caches a gateway is sure to release when responses need the memory."""
+TRACING_BYTES: Final = 8 << 20  # in each gateway
+ARCHIVER_BYTES: Final = 48 << 20
+S3_BYTES: Final = 80 << 20  # boto3, and three parts of an upload
+MIRROR_BYTES: Final = 160 << 20  # mostly the limit of the changes that it buffers during the copy
+MARGIN_BYTES: Final = 64 << 20
+"""For bursts of large writes, helper processes, program code and the kernel's socket buffers."""
+AMPLE_BYTES: Final = 480 << 20
+"""The spare memory of which responses leave enough for both the margin and whole caches."""
+STEP_BYTES: Final = 32 << 20
 UNKNOWN_BYTES: Final = 1 << 40
 
 
-def needed_bytes(gateways: int) -> int:
+def needed_bytes(settings: Settings[Any]) -> int:
     """Return the least memory with which a member is safe from the OOM killer under load."""
-    return ACTORS_BYTES + gateways * GATEWAY_BYTES
+    needed = (_actors_bytes(settings) + MARGIN_BYTES) * 8 // 7  # responses get an eighth
+    return needed + -needed % STEP_BYTES
 
 
-def response_capacity(memory_bytes: int, gateways: int) -> int:
+def saves_memory(memory_bytes: int, settings: Settings[Any]) -> bool:
+    """Return whether the member must do with smaller caches and queues.
+
+    The applier's page cache and the Raft entries in memory are then halved, and flow control admits
+    an eighth as many large requests.
+    """
+    return 0 < memory_bytes < _actors_bytes(settings) + AMPLE_BYTES
+
+
+def response_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
     """Return the memory that all gateways together may use for responses.
 
-    A part of the spare memory is left for fragmentation and for the kernel's socket buffers. A
-    member that has nothing to spare must still serve pages. A `memory_bytes` of 0 means unknown.
+    A part of the spare memory is left for fragmentation and for the margin. A member that has
+    nothing to spare must still serve pages.
     """
     memory_bytes = memory_bytes or UNKNOWN_BYTES
-    return max((memory_bytes - needed_bytes(gateways)) * 80 // 100, memory_bytes // 8)
+    spare = memory_bytes - _actors_bytes(settings)
+    margin = MARGIN_BYTES - _gateways(settings) * RELEASED_BYTES
+    return max(min(spare * 80 // 100, spare - margin), memory_bytes // 8)
+
+
+def _actors_bytes(settings: Settings[Any]) -> int:
+    gateway = GATEWAY_BYTES + (TRACING_BYTES if settings.enable_distributed_tracing else 0)
+    return (
+        ACTORS_BYTES
+        + _gateways(settings) * gateway
+        + (ARCHIVER_BYTES if settings.backup_url else 0)
+        + (S3_BYTES if settings.backup_url.startswith("s3:") else 0)
+        + (MIRROR_BYTES if settings.follow else 0)
+    )
+
+
+def _gateways(settings: Settings[Any]) -> int:
+    return settings.gateways + settings.standby_gateways

@@ -1,20 +1,10 @@
-"""How a member divides its memory and its volume."""
+"""How a member divides its volume."""
 
 import pytest
 
-from trouped.policy.memory import needed_bytes, response_capacity
 from trouped.policy.volume import Volume, in_flight_limit_bytes
 
 MIB = 1 << 20
-
-
-@pytest.mark.parametrize(
-    ("memory", "gateways", "needed", "responses"),
-    [(716, 1, 216, 400), (796, 3, 296, 400), (256, 2, 256, 32), (0, 1, 216, 838_688)],
-)
-def test_responses_get_most_spare_memory_or_an_eighth_of_all(memory, gateways, needed, responses):
-    assert needed_bytes(gateways) == needed * MIB
-    assert response_capacity(memory * MIB + bool(memory), gateways) == responses * MIB
 
 
 @pytest.mark.parametrize(

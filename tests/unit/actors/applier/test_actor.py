@@ -368,3 +368,12 @@ def test_a_slow_batch_is_counted_and_logged_with_etcds_message(tmp_path: Path) -
     assert '"msg":"apply request took too long"' in bench.log.read_text()
     assert quick.actor.shm.get("applier", slow) == 0
     assert quick.log.read_text() == ""
+
+
+@pytest.mark.parametrize(("halves", "mib"), [(False, 32), (True, 16)])
+def test_the_page_cache_is_halved_if_memory_is_short(tmp_path: Path, halves, mib) -> None:
+    bench = Bench(tmp_path, saves_memory=halves)
+
+    assert bench.actor._store._connection.pragma("cache_size") == -mib * 1024
+    bench.reader.close()
+    bench.actor.links.close()

@@ -26,7 +26,7 @@ from trouped.api.json.large_responses import response_texts
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from trouped.kv.errors import Code, EtcdError, Status
 from trouped.kv.write_reads import returned_ranges
-from trouped.policy.memory import GATEWAY_BYTES, response_capacity
+from trouped.policy.memory import GATEWAY_BYTES
 from trouped.storage.db.database import READER_CACHE_KIB
 from trouped.storage.read import events, range_pieces, reader, scan, windows
 from trouped.transport.shm.table import Cell, State
@@ -386,14 +386,6 @@ def test_the_json_of_a_list_in_pieces_is_that_of_the_whole(member: Member) -> No
         data = b"".join(call.pieces)
         texts = response_texts(kind, call.pieces, len(data))
         assert "".join(texts) == to_json(kind.FromString(data))
-
-
-@pytest.mark.parametrize(
-    ("memory_mib", "gateways", "capacity_mib"),
-    [(512, 2, 204), (512, 4, 140), (128, 2, 16), (8192, 8, 6156)],
-)
-def test_the_capacity_follows_the_memory(memory_mib: int, gateways: int, capacity_mib: int) -> None:
-    assert response_capacity(memory_mib << 20, gateways) >> 20 == capacity_mib
 
 
 def test_a_gateways_page_caches_leave_room_for_the_process_itself() -> None:

@@ -129,15 +129,16 @@ def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
     kill(second)
 
 
+@pytest.mark.parametrize("divisor", [1, 2])
 def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
-    tmp_path: Path,
+    tmp_path: Path, divisor: int
 ) -> None:
     make_shm(tmp_path)
-    node, _ = start(tmp_path, 1)
+    node, _ = start(tmp_path, 1, CONFIG | {"saves_memory": divisor == 2})
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
     batch = bytes(1 << 20)
-    for _ in range(MEMORY_BYTES_MAX // len(batch) + 1):
+    for _ in range(MEMORY_BYTES_MAX // divisor // len(batch) + 1):
         node.propose(Propose(1, 1, 1, batch))
         node.flush(Flush())
     last = node._raft.log.last_index
@@ -148,7 +149,7 @@ def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
 
     kept = last + 1 - node._raft.log.first_index
     assert before == 1
-    assert kept == TAIL_BYTES // len(batch)
+    assert kept == TAIL_BYTES // divisor // len(batch)
     assert node._raft.log.size_bytes <= TAIL_BYTES
     assert node._raft.log.snapshot.metadata.index == last
     kill(node)

@@ -457,3 +457,12 @@ def test_only_a_lone_connection_may_keep_the_applier_busy_for_longer(
     proposals.applied(1, [2] * 200)
 
     assert (proposals._limit.size > size) == grows
+
+
+def test_large_requests_wait_sooner_if_memory_is_short(proposals: Proposals) -> None:
+    for _ in range(8):
+        assert not proposals.is_congested(saves_memory=True)
+        proposals.add(Op.PUT, bytes(1 << 20), Asker())
+
+    assert proposals.is_congested(saves_memory=True)
+    assert not proposals.is_congested(saves_memory=False)
