@@ -132,8 +132,8 @@ class FollowerAhead(_Scripted):
             assert not leader.has_logged("the snapshot may miss writes")
             await self._put(near)
             with links.cut_off(leader):
-                async with far.stream("Maintenance/Snapshot") as receive:
-                    await receive()
+                patient = Client(cluster, "client", member=leader, patience_seconds=10.0)
+                await patient.call("Maintenance/Snapshot")
                 assert leader.applied_index < follower.applied_index
                 await leader.await_log("the snapshot may miss writes")
 
