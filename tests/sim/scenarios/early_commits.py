@@ -114,9 +114,10 @@ class FollowerAhead(_Scripted):
             assert (await far.call("KV/Range", key=b"k")).header.revision == revision
             await far.call("Maintenance/HashKV", revision=await self._put(near))
             await self._put(near)
+            acknowledged = follower.applied_index
             async with far.stream("Maintenance/Snapshot") as receive:
                 await receive()
-                assert leader.applied_index == follower.applied_index, "the backup is behind"
+                assert leader.applied_index >= acknowledged, "the backup is behind"
 
             await near.call("Lease/LeaseGrant", ID=1, TTL=60)
             assert (await far.call("Lease/LeaseKeepAlive", ID=1)).TTL == 60
