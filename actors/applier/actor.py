@@ -20,8 +20,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-import apsw
-
 from trouped.actors.applier.disk_space import DiskSpace, Waiting
 from trouped.actors.applier.maintenance import Maintenance
 from trouped.actors.applier.prune_hold import PruneHold
@@ -44,7 +42,6 @@ from trouped.policy.state_comparison import SAMPLE_INTERVAL, SAMPLE_STEP
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
-    CACHE_KIB,
     DatabaseError,
     exists,
     generation,
@@ -104,7 +101,7 @@ class Applier(Actor):
         self._maintenance = Maintenance(
             self, self._shared, self._disk, self._record_operations, self._open_rewritten
         )
-        self._store = self._store_on(
+        self._store = self._store_class(
             retry_while_disk_full(
                 partial(open_or_create, self._directory), self._disk.free_or_sleep
             )
@@ -384,19 +381,14 @@ class Applier(Actor):
                 markers.mark_copied(self.context.data_dir, index, has_data=self._applied_index > 0)
             connection = open_installed(self._directory, term, index)
             set_current(self._directory, snapshot_name(term, index))
-            return self._store_on(connection)
+            return self._store_class(connection)
 
         return retry_while_disk_full(switch, self._disk.free_or_sleep)
-
-    def _store_on(self, connection: apsw.Connection) -> SqliteStore:
-        if self.context.config.saves_memory:
-            connection.pragma("cache_size", -CACHE_KIB // 2)
-        return self._store_class(connection)
 
     def _open_rewritten(self) -> None:
         """Switch to the file that a rewrite has made current. It holds the same state."""
         self._store.abandon()
-        self._store = self._store_on(
+        self._store = self._store_class(
             retry_while_disk_full(partial(open_writer, self._directory), self._disk.free_or_sleep)
         )
         self._load_machine()
@@ -404,6 +396,8 @@ class Applier(Actor):
 
     def _load_machine(self) -> None:
         """Build the state machine on top of the store that has just been opened."""
+        if self.context.config.saves_memory:
+            self._store.halve_cache()
         self._store.report_progress_to(self.note_progress)
         self._machine = Machine(
             self._store, self._begin_operations, self.note_progress, self._counts

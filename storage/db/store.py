@@ -24,7 +24,7 @@ from trouped.kv.store import SUB_BITS, HistoryRow, Latest, Progress, Rehash, Sta
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_delete import delete_rows
 from trouped.storage.db.bulk_insert import BulkInsert
-from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
+from trouped.storage.db.database import BUSY_MILLISECONDS, CACHE_KIB, sqlite_wal_bytes
 from trouped.storage.db.queries import Queries, fetch_page
 from trouped.storage.db.row_checksums import write_checksums
 from trouped.storage.db.schema import BLANKS, V2_EXISTS, signed, unsigned
@@ -100,6 +100,10 @@ class SqliteStore(SessionTable):
     def total_changes(self) -> int:
         """Return how many rows this connection has changed so far."""
         return self._connection.total_changes()
+
+    def halve_cache(self) -> None:
+        """Give the page cache half of its usual size."""
+        self._connection.pragma("cache_size", -CACHE_KIB // 2)
 
     def close(self) -> None:
         """Close the connection."""
