@@ -11,6 +11,7 @@ from trouped.cli.debug_client import DebugClient
 from trouped.cli.troupectl import run
 from trouped.observe.repetitions import fold
 from trouped.observe.state import changed_figures
+from trouped.transport.shm.recorder import Kind
 
 REMOTE = ["--endpoints=unix:absent", "--fault-key=k"]
 STEP_OF_0_6 = {
@@ -62,6 +63,18 @@ def test_peek_fits_a_screen_and_counts_what_it_leaves_out(value, monkeypatch, ca
     assert len(printed.splitlines()) <= 22
     assert "stopped m3 - MsgApp 0: put a" in " ".join(printed.split())
     assert f"not shown: {200 - printed.count('MsgApp')} more messages" in printed
+
+
+@pytest.mark.parametrize("kind", Kind)
+def test_peek_shows_recent_messages_of_every_kind(kind, monkeypatch, capsys):
+    row = {"direction": kind.name.lower(), "peer": "lessor", "summary": "Grant", "count": 1}
+    actor = {"name": "raft-node", "state": "running", "doing": "", "pid": 1}
+    found = {"actor": actor, "messages": [], "waiting": {}, "queued": {}, "children": [actor]}
+    found["recent"] = [row | {"age_seconds": 1.0}]
+    monkeypatch.setattr(DebugClient, "get_from_any", lambda *_: found)
+
+    assert run(["peek", "raft-node", REMOTE[0]]) == 0
+    assert ("dropped" in capsys.readouterr().out) == (kind is Kind.DROPPED)
 
 
 @pytest.mark.parametrize("line", ["step applier 50", "fault step applier --count=50 --json"])

@@ -4,7 +4,7 @@ import { make, soft } from "./dom.js";
 import { seconds } from "./units.js";
 
 export const SILENT = "The actor is not responding: it is frozen, dead or still starting.";
-export const ARROWS = { in: "◀", out: "▶" };
+export const ARROWS = { in: "◀", out: "▶", dropped: "dropped ▶" };
 
 // A message's sender or receiver, with the members for which it is relayed.
 export const sender = (row, field = "sender") => row[field] + (row.members?.length ? ` (${row.members.join(", ")})` : "");

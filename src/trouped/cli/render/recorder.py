@@ -12,7 +12,7 @@ from trouped.cli.render.table import Column, table
 from trouped.observe.recorder import heading
 from trouped.observe.units import clock, duration
 
-ARROWS: Final = {"in": "◀", "out": "▶", "local": ""}
+ARROWS: Final = {"in": "◀", "out": "▶", "local": "", "dropped": "dropped ▶"}
 COLUMNS: Final = (
     Column("time"),
     Column(""),
