@@ -130,7 +130,7 @@ spec:
               cpu: "1"
               memory: 512Mi
             requests:
-              cpu: "1"
+              cpu: 250m
               memory: 512Mi
           volumeMounts:
             - {name: data, mountPath: /var/lib/trouped}

@@ -41,9 +41,12 @@ minReadySeconds: 30
 recovery:
   survivor: ""
 
-# With equal requests and limits (Guaranteed QoS), a pod is evicted last. It needs at least 256Mi.
+# A member needs at least 384Mi, or 448Mi with a file:// backup and 512Mi with an s3:// backup.
+# The CPU request is small, so that three members fit a test cluster.
+# In production, raise it to the limit: the pod then keeps its core on a busy node, and has
+# Guaranteed QoS, so the kernel kills it last when the node runs out of memory.
 resources:
-  requests: {cpu: "1", memory: 512Mi}
+  requests: {cpu: 250m, memory: 512Mi}
   limits: {cpu: "1", memory: 512Mi}
 
 # Each member's volume, which outlasts `helm uninstall`. Kubernetes refuses to change these values
@@ -70,6 +73,7 @@ tls:
     existingSecret: ""
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
   # TLS for clients. The certificate must name NAME-client.NAMESPACE.svc and *.NAME.NAMESPACE.svc.
+  # For `kubectl port-forward`, it must also name localhost and 127.0.0.1.
   # Probes and metrics stay in plaintext on port 2381, which serves no keys.
   client:
     enabled: false

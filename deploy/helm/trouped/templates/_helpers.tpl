@@ -54,6 +54,11 @@ labels:
   {{- end }}
 {{- end }}
 
+{{/* The smallest memory limit in Mi that a member with the default gateways accepts without a warning. */}}
+{{- define "trouped.memoryMin" -}}
+{{ if not .Values.backup.url }}384{{ else if hasPrefix "s3:" .Values.backup.url }}512{{ else }}448{{ end }}
+{{- end }}
+
 {{/* Takes tls.peer or tls.client. */}}
 {{- define "trouped.scheme" -}}
 {{ ternary "https" "http" .enabled }}

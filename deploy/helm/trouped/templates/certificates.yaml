@@ -21,9 +21,12 @@ spec:
     - {{ $name }}-client.{{ $.Release.Namespace }}
     - {{ $name }}-client.{{ $.Release.Namespace }}.svc
     - {{ $name }}-client.{{ $.Release.Namespace }}.svc.{{ $.Values.tls.clusterDomain }}
-    {{- range $tls.extraDnsNames }}
+    {{- range without ($tls.extraDnsNames | default list) "localhost" }}
     - {{ quote . }}
     {{- end }}
+    # For `kubectl port-forward`.
+    - localhost
+  ipAddresses: [127.0.0.1]
     {{- end }}
 {{- end }}
 {{- end }}

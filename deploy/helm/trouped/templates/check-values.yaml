@@ -9,9 +9,10 @@
 {{- if hasKey (.Values.podLabels | default dict) "app.kubernetes.io/name" }}
   {{- fail "podLabels must not set app.kubernetes.io/name, which selects the members" }}
 {{- end }}
+{{- /* Existing releases may have 256Mi, so from there NOTES.txt only warns. */}}
 {{- $memory := toString ((.Values.resources).limits).memory }}
 {{- if and (regexMatch "^[0-9]+Mi?$" $memory) (lt (atoi (trimAll "Mi" $memory)) 256) }}
-  {{- fail (printf "resources.limits.memory is %s, but a member needs at least 256Mi" $memory) }}
+  {{- fail (printf "resources.limits.memory is %s, but a member needs at least %sMi" $memory (include "trouped.memoryMin" .)) }}
 {{- end }}
 
 {{- range $side := list "peer" "client" }}
