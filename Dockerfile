@@ -27,6 +27,7 @@ RUN /opt/trouped/bin/pip install --no-cache-dir --no-compile --no-index --no-bui
     && /opt/trouped/bin/pip uninstall --yes pip setuptools \
     && python3 -m compileall -qf --invalidation-mode=checked-hash /opt/trouped/lib \
     && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint \
+    && install -m 755 deploy/health_check.py /opt/trouped/bin/trouped-health-check \
     && install -m 755 deploy/etcdutl.sh /opt/trouped/bin/etcdutl
 
 # --- final image --------------------------------------------------------------------------------
@@ -65,6 +66,5 @@ VOLUME ["/var/lib/trouped"]
 EXPOSE 2379 2380
 # The supervisor is PID 1: it reaps children, handles signals and stops the actors in order.
 STOPSIGNAL SIGTERM
-# --local checks this container's member, even if ETCDCTL_ENDPOINTS names others.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["troupectl", "health", "--local"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["trouped-health-check"]
 ENTRYPOINT ["trouped-entrypoint"]

@@ -15,6 +15,13 @@ x-member: &member
     - ALL
   security_opt:
     - no-new-privileges:true
+  # Unlike the image's own check, this one needs a quorum, so `up --wait` waits until the cluster
+  # serves. Remove it in Docker Swarm, where members cannot find each other until they are healthy.
+  healthcheck:
+    test: [CMD, troupectl, health, --local]
+    interval: 10s
+    timeout: 5s
+    start_period: 30s
   stop_grace_period: 10s
   # A member that was removed from its cluster exits with 0 and must not be restarted. A member
   # that was stopped exits with --stopped-exit-code, so it is restarted after a reboot.

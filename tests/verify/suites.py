@@ -159,7 +159,8 @@ SUITES: Final = (
     Suite(
         "containers",
         "The image and the compose files work",
-        "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py",
+        "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py "
+        "image/test_build.py image/test_health_check.py",
     ),
     Suite("chart", "The Helm chart, the alerts and the demo work", "deploy"),
     Suite(

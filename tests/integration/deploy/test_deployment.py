@@ -60,7 +60,7 @@ def test_the_image_runs_the_supervisor_as_pid_1_and_not_as_root() -> None:
 
 
 def test_the_image_declares_its_health_check_ports_and_volume() -> None:
-    assert json.loads(last("HEALTHCHECK").partition("CMD")[2]) == ["troupectl", "health", "--local"]
+    assert json.loads(last("HEALTHCHECK").partition("CMD")[2]) == ["trouped-health-check"]
     assert set(last("EXPOSE").split()) == {"2379", "2380"}
     assert json.loads(last("VOLUME")) == ["/var/lib/trouped"]
 
@@ -112,6 +112,11 @@ def test_members_have_a_read_only_root_a_tmpfs_for_sockets_and_a_grace_period() 
         assert found["read_only"] is True
         assert any("/run/trouped" in entry for entry in found["tmpfs"] + found["volumes"])
         assert found["stop_grace_period"] == "10s"
+
+
+def test_the_compose_files_health_check_needs_a_quorum() -> None:
+    for found in members().values():
+        assert found["healthcheck"]["test"] == ["CMD", "troupectl", "health", "--local"]
 
 
 def test_one_service_builds_the_image() -> None:

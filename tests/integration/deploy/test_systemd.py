@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.integration.deploy.conftest import TIMEOUT_SECONDS
-from tests.support.deploy.containers import Containers
 from tests.support.netns import Network, unavailable
 from tests.support.supervisor.toys import eventually
 
@@ -44,17 +45,22 @@ def test_unit_command_serves_with_the_documented_configuration(tmp_path: Path) -
     for mounted, folder in folders.items():
         folder.mkdir()
         config = config.replace(mounted, str(folder))
+        command = command.replace(mounted, str(folder))
     (folders["/etc/trouped"] / Path(path).name).write_text(config)
+    environ = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
-    with Network(1) as network, Containers(network, tmp_path, {}) as containers:
-        containers.start(0, command.split(), volumes=folders)
+    with Network(1) as network:
+        health = [*network.inside(0), "troupectl", "health", f"--data-dir={tmp_path}/lib/m1.etcd"]
 
         def is_healthy() -> bool:
-            health = ["troupectl", "health", "--data-dir=/var/lib/trouped/m1.etcd"]
-            try:
-                return "http://127.0.0.1:2379 is healthy" in containers.run(0, health, folders)
-            except AssertionError:
-                return False
+            ended = subprocess.run(health, env=environ, capture_output=True, text=True, check=False)
+            return "http://127.0.0.1:2379 is healthy" in ended.stdout
 
-        eventually(is_healthy, "it serves", TIMEOUT_SECONDS)
-        assert containers.stop(0) == 0
+        member = subprocess.Popen([*network.inside(0), *command.split()], cwd=tmp_path, env=environ)
+        try:
+            eventually(is_healthy, "it serves", TIMEOUT_SECONDS)
+            member.terminate()
+            assert member.wait(10) == 0
+        finally:
+            member.kill()
+            member.wait()

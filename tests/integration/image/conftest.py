@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -13,9 +13,18 @@ import pytest
 
 from tests.support.deploy.node import Node
 from tests.support.image.build import copy_checkout
-from tests.support.image.engine import BUILD_SECONDS, docker, running_engine, why_no_engine, why_not
+from tests.support.image.engine import (
+    BUILD_SECONDS,
+    docker,
+    log_of,
+    running_engine,
+    why_no_engine,
+    why_not,
+)
 from tests.support.packaging.environment import make_dist
 from trouped import __version__
+
+Start = Callable[..., str]
 
 
 @pytest.fixture(scope="package")
@@ -59,3 +68,18 @@ def image(
     docker("rmi", f"trouped:{__version__}")
     docker("load", f"--input={source}/dist/trouped-{__version__}-image.tar")
     return f"trouped:{__version__}"
+
+
+@pytest.fixture
+def start(image: str) -> Iterator[Start]:
+    """`start(*command, options=...)` starts a container and returns its ID."""
+    containers: list[str] = []
+
+    def run(*command: str, options: tuple[str, ...] = ()) -> str:
+        containers.append(docker("run", "--detach", *options, image, *command))
+        return containers[-1]
+
+    yield run
+    for container in containers:
+        print(log_of(container))  # noqa: T201 (the release check keeps this output)
+        docker("rm", "--force", "--volumes", container)

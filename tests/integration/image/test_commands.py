@@ -6,10 +6,12 @@ At full effort, the store has 1 GB.
 from __future__ import annotations
 
 import random
+import shutil
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -200,7 +202,8 @@ def test_commands_work_beside_a_large_store(container: str, image: str, options:
 
 @pytest.mark.e2e
 @pytest.mark.slow
-def test_commands_that_start_members_work(image: str, options: list[str]) -> None:
-    run = ("run", "--rm", *options, f"--volume={ROOT}/examples/scenarios:/scenarios:ro", image)
+def test_commands_that_start_members_work(image: str, options: list[str], tmp_path: Path) -> None:
+    scenarios = shutil.copytree(ROOT / "examples/scenarios", tmp_path / "scenarios")
+    run = ("run", "--rm", *options, f"--volume={scenarios}:/scenarios:ro", image)
 
     check(OWN_MEMBERS, *run)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.deploy.node import Node
+from tests.support.image.build import build_prometheus
 from tests.support.image.compose import MEMBERS, Compose
 from tests.support.image.engine import EngineError, docker, published
 from tests.support.supervisor.toys import eventually
@@ -59,7 +62,11 @@ def test_the_demo_profile_sends_a_load_and_prints_the_key_for_faults(compose: Co
     assert compose.state("demo")["State"]["ExitCode"] == 0
 
 
-def test_the_demo_profiles_prometheus_scrapes_every_member(compose: Compose) -> None:
+def test_the_demo_profiles_prometheus_scrapes_every_member(
+    compose: Compose, engine: Node | None
+) -> None:
+    if engine and (program := shutil.which("prometheus")):
+        build_prometheus(compose.image_of("prometheus"), program)
     compose.start_service("prometheus")
 
     def scraped() -> set[str]:

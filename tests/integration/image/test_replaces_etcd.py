@@ -9,12 +9,12 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.integration.image.conftest import Start
 from tests.support.image.engine import (
     ROOT,
     EngineError,
@@ -26,24 +26,8 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.client import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e]
-Start = Callable[..., str]
 SERVING = '"msg":"grpc service status changed","service":"","status":"SERVING"'
 PUBLISH = "--publish=127.0.0.1::2379"
-
-
-@pytest.fixture
-def start(image: str) -> Iterator[Start]:
-    """`start(*command, options=...)` starts a container and returns its ID."""
-    containers: list[str] = []
-
-    def run(*command: str, options: tuple[str, ...] = ()) -> str:
-        containers.append(docker("run", "--detach", *options, image, *command))
-        return containers[-1]
-
-    yield run
-    for container in containers:
-        print(log_of(container))  # noqa: T201 (the release check keeps this output)
-        docker("rm", "--force", "--volumes", container)
 
 
 def serving(container: str) -> str:
@@ -78,6 +62,12 @@ def test_other_commands_run(image: str) -> None:
     assert "usage: trouped demo" in docker("run", "--rm", image, "demo", "--help")
 
 
+@pytest.fixture(scope="module")
+def go_modules() -> None:
+    subprocess.run(["go", "mod", "download"], cwd=ROOT / "examples" / "golock", check=True)
+
+
+@pytest.mark.usefixtures("go_modules")
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 @pytest.mark.parametrize("network", ["published", "host"])
 def test_the_ci_recipe_runs_the_go_example(image: str, network: str) -> None:

@@ -40,7 +40,19 @@ def download_wheels(folder: Path, *variables: str) -> None:
 def build(folder: Path, *options: str) -> str:
     """Build the image from a folder of `copy_checkout`, and return its ID."""
     arguments = (f"--build-arg=PYTHON_IMAGE={BASE}", "--build-arg=PIP_NO_INDEX=1")
-    return docker("build", "--quiet", *arguments, *options, str(folder), timeout=BUILD_SECONDS)
+    with tempfile.TemporaryDirectory() as scratch:
+        command = ("build", f"--iidfile={scratch}/id", *arguments, *options, str(folder))
+        docker(*command, timeout=BUILD_SECONDS)
+        return Path(scratch, "id").read_text()
+
+
+def build_prometheus(tag: str, program: str) -> None:
+    """Build a stand-in for Prometheus's image from this machine's program."""
+    with tempfile.TemporaryDirectory() as folder:
+        shutil.copy(program, folder)
+        recipe = f'FROM {BASE}\nCOPY prometheus /usr/bin/\nENTRYPOINT ["prometheus"]\n'
+        Path(folder, "Dockerfile").write_text(recipe)
+        docker("build", f"--tag={tag}", folder, timeout=BUILD_SECONDS)
 
 
 def save_image(tag: str, archive: Path, source: Path = ROOT) -> None:

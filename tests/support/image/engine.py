@@ -49,6 +49,11 @@ def log_of(container: str) -> str:
     return done.stdout + done.stderr
 
 
+def health_of(container: str) -> str:
+    """Return the engine's verdict: starting, healthy or unhealthy."""
+    return docker("inspect", "--format={{.State.Health.Status}}", container)
+
+
 def published(container: str, port: int) -> str:
     """Return the host's `address:port` at which a container's port is published."""
     return docker("port", container, f"{port}/tcp").splitlines()[0]
