@@ -38,12 +38,15 @@ jobs:
           gh release download v3.7.1 -R etcd-io/etcd -p '*-linux-amd64.tar.gz' -O - |
             tar xz -C "$RUNNER_TEMP" --strip-components=1
           make install
+      # The tests' own Kubernetes node needs cgroup v1. The runner has v2, but also Docker and kind.
+      - name: Start Kubernetes
+        run: sudo kind create cluster --name trouped --wait 5m
       # As root, for network namespaces, mounts and cgroups.
       - name: Verify
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
           sudo env "PATH=$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" \
-            CI=true "ETCD_3_7=$RUNNER_TEMP/etcd" make verify
+            CI=true TROUPED_TEST_KIND=trouped "ETCD_3_7=$RUNNER_TEMP/etcd" make verify
       - if: failure()
         run: sudo chown -R "$USER" build/verify
       - if: failure()

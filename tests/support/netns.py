@@ -81,12 +81,6 @@ class Network:
         """Return the address of a namespace."""
         return f"{self._subnet}.{self._hosts[number]}"
 
-    def move(self, number: int) -> None:
-        """Give a namespace a new address. Packets to its previous one get no answer."""
-        self._hosts[number] = max(self._hosts) + 1
-        _run(*self.inside(number), "ip", "addr", "flush", "dev", "eth0")
-        _run(*self.inside(number), "ip", "addr", "add", f"{self.address(number)}/24", "dev", "eth0")
-
     def inside(self, number: int) -> list[str]:
         """Return the command prefix that runs a program in a namespace, without forking."""
         return [_program("ip") or "ip", "netns", "exec", self._namespaces[number]]

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import Final
 
+from tests.support.deploy.kubernetes import why_no_kubernetes
 from tests.support.image.engine import why_no_engine
 from tests.support.packaging.environment import NEWEST_PYTHON
 
@@ -50,3 +51,5 @@ def missing() -> Iterator[str]:
         yield "root, for network namespaces, mounts and cgroups"
     if reason := why_no_engine():
         yield f"containers: {reason}"
+    if reason := why_no_kubernetes():
+        yield f"chart: {reason}"

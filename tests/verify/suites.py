@@ -19,7 +19,7 @@ class Suite:
     patterns: str
     """Globs of files and directories in tests/integration/ or tests/, separated by spaces."""
     alone: bool = False
-    """Whether it needs the whole machine, because `doctor` would report the load of others."""
+    """Whether it needs the whole machine, as when `doctor` would report the load of others."""
     workers: int = 0
     """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
     is_optional: bool = False
@@ -162,7 +162,13 @@ SUITES: Final = (
         "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py "
         "image/test_build.py image/test_health_check.py",
     ),
-    Suite("chart", "The Helm chart, the alerts and the demo work", "deploy"),
+    Suite(
+        "chart",
+        "The Helm chart, the alerts and the demo work",
+        "deploy/test_chart_defaults.py deploy/test_chart_members.py deploy",
+        alone=True,
+        workers=3,
+    ),
     Suite(
         "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
     ),

@@ -1,4 +1,4 @@
-"""Fixtures: a shared cluster for tests that only read metrics, and a Prometheus that scrapes it."""
+"""Fixtures: a shared cluster with a Prometheus that scrapes it, and Kubernetes for the chart."""
 
 from __future__ import annotations
 
@@ -11,12 +11,24 @@ import pytest
 import yaml
 
 from tests.support.cluster import Cluster
+from tests.support.deploy.kubernetes import (
+    Kubernetes,
+    image_archives,
+    running_kubernetes,
+    why_no_kubernetes,
+)
 from tests.support.deploy.promql import Prometheus
+from tests.support.deploy.release import Release
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import free_port
 
 DIRECTORY = Path(__file__).parents[3] / "deploy" / "prometheus"
 TIMEOUT_SECONDS = 60.0
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Hand out tests singly, or one worker would get all those that run pods."""
+    config.option.maxschedchunk = 1
 
 
 @pytest.fixture(scope="package")
@@ -56,7 +68,7 @@ def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
     def has_scraped() -> bool:
         assert process.poll() is None, (folder / "log").read_text()
         try:
-            found = server.query("count_over_time(up[1m]) > 5")
+            found = server.query("sum_over_time(up[1m]) > 5 and up == 1")
         except OSError:
             return False
         return len(found) == len(cluster.members)
@@ -67,3 +79,29 @@ def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.fixture(scope="package")
+def kubernetes(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> Iterator[Kubernetes]:
+    """A cluster that has the images of the checkout and of the last release."""
+    if reason := why_no_kubernetes():
+        pytest.skip(reason)
+    own = tmp_path_factory.getbasetemp()
+    archives = image_archives(own if worker_id == "master" else own.parent)
+    with running_kubernetes(tmp_path_factory.mktemp("kubernetes"), archives) as running:
+        yield running
+
+
+@pytest.fixture
+def release(kubernetes: Kubernetes) -> Iterator[Release]:
+    """A release that is not installed yet, in a namespace of its own."""
+    with kubernetes.network():
+        made = Release.restricted(kubernetes.home)
+        try:
+            yield made
+            evidence = made.evidence()
+        finally:
+            made.kubectl("delete", "namespace", made.name, "--wait=false")
+    print(evidence)  # noqa: T201
+    assert "contained an unexpected exception" not in evidence
+    assert "data differs from" not in evidence

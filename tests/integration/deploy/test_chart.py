@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.backup.fake_s3 import fake_s3
+from tests.support.backup.s3 import s3_environment
 from tests.support.deploy.chart import (
     CHART,
     NEEDS_HELM,
@@ -19,6 +21,8 @@ from tests.support.deploy.chart import (
     render,
     run,
 )
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.member import Member
 
 pytestmark = [pytest.mark.e2e, NEEDS_HELM]
 MISTAKES = {
@@ -30,7 +34,7 @@ MISTAKES = {
     "tls.client.enable=true": "enable",
     "storage.size=8GB": "storage.size",
     "resources.limits.memory=512m": "limits.memory",
-    "resources.limits.memory=128Mi": "at least 256Mi",
+    "resources.limits.memory=128Mi": "at least 384Mi",
     "image.repository=trouped:1": "move that to image.tag",
     r"podLabels.app\.kubernetes\.io/name=a": "selects the members",
     "tls.client.enabled=true": "needs tls.client.existingSecret",
@@ -76,6 +80,12 @@ def test_a_wrong_value_is_named(setting: str) -> None:
 def test_a_release_name_that_pods_cannot_have_is_refused(release: str) -> None:
     with pytest.raises(ToolError, match="choose another release name"):
         render("plain", release=release)
+
+
+def test_only_a_kubernetes_that_is_too_old_is_refused() -> None:
+    run("helm", "template", CHART, "--kube-version=1.23.1-eks")
+    with pytest.raises(ToolError, match="requires kubeVersion"):
+        run("helm", "template", CHART, "--kube-version=1.22.17")
 
 
 def test_scaling_changes_neither_pods_nor_certificates() -> None:
@@ -133,6 +143,22 @@ def test_openshift_assigns_the_ids_unless_the_values_do(given: int, used: int | 
 @pytest.mark.parametrize("setting", ["replicas=0", "recovery.survivor=trouped-0"])
 def test_no_hook_waits_for_a_cluster_that_is_down(setting: str) -> None:
     assert "Job" not in [one["kind"] for one in render("secrets", setting)]
+
+
+@pytest.mark.slow
+def test_the_manuals_values_back_up_to_s3(tmp_path: Path) -> None:
+    pytest.importorskip("boto3")
+    with fake_s3() as s3:
+        confined = s3_environment(s3.server_port)
+        objects = render("manual", f"backup.s3.endpoint={confined['AWS_ENDPOINT_URL']}")
+        (container,) = pod_spec(only(objects, "StatefulSet"))["containers"]
+        environ = {one["name"]: one["value"] for one in container["env"] if "AWS_" in one["name"]}
+        assert environ["AWS_ENDPOINT_URL"] == confined["AWS_ENDPOINT_URL"]
+        assert container["envFrom"] == [{"secretRef": {"name": "trouped-s3"}}]
+        flags = [flag for flag in container["args"] if flag.startswith("--backup-")]
+
+        with Member(tmp_path, flags=flags, environ=confined | environ):
+            eventually(lambda: bool(s3.objects), "the member uploads")
 
 
 def test_the_alert_for_missing_targets_knows_the_job_and_the_size() -> None:

@@ -11,15 +11,12 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
 from benchmarks.servers.children import tied_to_parent
-from tests.compat.upgrade.releases import COMMITS
 from tests.support.certificates import Authority
 from tests.support.deploy.chart import (
     CHART,
@@ -31,9 +28,11 @@ from tests.support.deploy.chart import (
     ToolError,
     only,
     pod_spec,
+    released_source,
     render,
     run,
 )
+from tests.support.deploy.kubernetes import KubernetesNamespace
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.local.ports import free_port
@@ -54,26 +53,17 @@ CUSTOM_KINDS = {
 }
 
 
-class Namespace:
-    """Runs kubectl and Helm in one namespace of the test's API server."""
+class Namespace(KubernetesNamespace):
+    """A namespace in which no pod runs."""
 
-    def __init__(self, home: Path, name: str) -> None:
-        self.home = home
-        self.name = name
-
-    def kubectl(self, *arguments: str, stdin: str = "") -> str:
-        return run("kubectl", "--namespace", self.name, *arguments, stdin=stdin, home=self.home)
-
-    def create(self, objects: list[Object], *flags: str) -> None:
-        strict = ("--validate=strict", "--warnings-as-errors")
-        self.kubectl("create", "-f-", *strict, *flags, stdin=yaml.safe_dump_all(objects))
-
-    def helm(self, *arguments: str | Path, stdin: str = "") -> None:
+    def helm(self, *arguments: str | Path, stdin: str = "") -> str:
         """Hooks are left out, because nothing would run their Job."""
-        run("helm", "-n", self.name, *arguments, "--no-hooks", stdin=stdin, home=self.home)
+        return run("helm", "-n", self.name, *arguments, "--no-hooks", stdin=stdin, home=self.home)
 
-    def upgrade(self, variant: str, *flags: str) -> None:
-        self.helm("upgrade", "--install", "trouped", CHART, "-f-", *flags, stdin=VARIANTS[variant])
+    def upgrade(self, variant: str, *flags: str) -> str:
+        return self.helm(
+            "upgrade", "--install", "trouped", CHART, "-f-", *flags, stdin=VARIANTS[variant]
+        )
 
     def report_ready(self, *ordinals: int) -> None:
         """Make exactly these members' pods exist and be ready."""
@@ -86,19 +76,6 @@ class Namespace:
 
     def stateful_set(self) -> Object:
         return json.loads(self.kubectl("get", "statefulset", "trouped", "-o=json"))
-
-    def apply_template(self, *settings: str) -> None:
-        """Apply the output of `helm template`, and run its Job under its service account."""
-        objects = render("default", *settings, namespace=self.name)
-        self.kubectl("apply", "-f-", stdin=yaml.safe_dump_all(objects))
-        pod = pod_spec(only(objects, "Job"))
-        (container,) = pod["containers"]
-        (self.home / "namespace").write_text(self.name)
-        (self.home / "token").write_text(self.kubectl("create", "token", pod["serviceAccountName"]))
-        port = self.kubectl("config", "view", "-o=jsonpath={..server}").rpartition(":")[2]
-        server = ("KUBERNETES_SERVICE_HOST=127.0.0.1", f"KUBERNETES_SERVICE_PORT={port}")
-        arguments = (*container["command"][1:], self.home, *container["args"][1:])
-        run("env", *server, sys.executable, *arguments)
 
 
 def crd_without_schema(kind: str, group: str) -> Object:
@@ -178,10 +155,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 @pytest.fixture
 def namespace(home: Path) -> Namespace:
     """A new namespace that enforces the strictest Pod Security Standard."""
-    made = Namespace(home, f"test-{os.urandom(4).hex()}")
-    metadata = {"name": made.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
-    made.create([{"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}])
-    return made
+    return Namespace.restricted(home)
 
 
 def pod_of(owner: Object, ordinal: int = 0) -> Object:
@@ -214,19 +188,6 @@ def test_nothing_replaces_the_generated_certificate(namespace: Namespace) -> Non
     namespace.upgrade("cert-manager", "--set=replicas=5")
     namespace.helm("rollback", "trouped")
     namespace.upgrade("default")
-    namespace.apply_template()
-
-    assert "tls.key" in first
-    assert namespace.kubectl(*read) == first
-
-
-def test_helm_template_can_be_applied_again_and_again(namespace: Namespace) -> None:
-    read = ("get", "secret", "trouped-peer-generated", "-o=jsonpath={.data}")
-    namespace.apply_template()
-    first = namespace.kubectl(*read)
-
-    namespace.apply_template()
-    namespace.apply_template("image.tag=next")
 
     assert "tls.key" in first
     assert namespace.kubectl(*read) == first
@@ -235,12 +196,10 @@ def test_helm_template_can_be_applied_again_and_again(namespace: Namespace) -> N
 @pytest.mark.parametrize(
     "flags", [["--reuse-values"], ["--set=updateStrategy.type=OnDelete"], []], ids=str
 )
-def test_a_release_of_the_previous_chart_upgrades(
+def test_a_release_of_chart_0_5_upgrades(
     namespace: Namespace, tmp_path: Path, flags: list[str]
 ) -> None:
-    unpack = 'git -C "$0" archive "$1" deploy | tar -xC "$2"'
-    run("sh", "-c", unpack, ROOT, COMMITS["0.5"], tmp_path)
-    old = tmp_path / CHART.relative_to(ROOT)
+    old = released_source("0.5", tmp_path) / CHART.relative_to(ROOT)
     read = ("get", "secret", "trouped-peer-generated", "-o=jsonpath={.data}")
     namespace.helm("install", "trouped", old, "-f-", stdin=VARIANTS["users"])
     before, certificate = pod_spec(namespace.stateful_set()), namespace.kubectl(*read)
@@ -254,6 +213,18 @@ def test_a_release_of_the_previous_chart_upgrades(
     assert "ETCD_INITIAL_ROOT_PASSWORD_FILE" in [entry["name"] for entry in container["env"]]
     assert namespace.kubectl(*read) == certificate
     namespace.helm("rollback", "trouped")
+
+
+@pytest.mark.parametrize(
+    ("variant", "needed"), [("default", 384), ("secrets", 448), ("manual", 512)]
+)
+def test_the_notes_warn_of_too_little_memory(
+    namespace: Namespace, variant: str, needed: int
+) -> None:
+    limit = "--set=resources.requests.memory=256Mi,resources.limits.memory="
+
+    assert f"limits.memory to {needed}Mi" in namespace.upgrade(variant, f"{limit}256Mi")
+    assert "limits.memory" not in namespace.upgrade(variant, f"{limit}{needed}Mi")
 
 
 def test_an_upgrade_cannot_change_the_name(namespace: Namespace) -> None:

@@ -1,190 +1,153 @@
-"""The chart's commands, variables and Secrets work as real members."""
+"""With TLS and users, the chart's members grow, heal and recover under a real kubelet."""
 
 from __future__ import annotations
 
-import json
-import shutil
+import ssl
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.backup.fake_s3 import fake_s3
-from tests.support.backup.s3 import s3_environment
-from tests.support.certificates import Authority
-from tests.support.deploy.chart import NEEDS_HELM, ROOT, Object, jobs, only, render, run
-from tests.support.deploy.pods import Pods, environment, simulated_pods
-from tests.support.supervisor.toys import eventually
-from trouped.pytest_trouped.member import Member
+from tests.support.deploy.chart import ToolError, only
+from tests.support.deploy.release import AS_ROOT, PASSWORD, PATIENT, Release
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, NEEDS_HELM]
-PASSWORD = r"""-a:$b'"\n%s"""
-AS_ROOT = (f"--user=root:{PASSWORD}", "--dial-timeout=30s", "--command-timeout=30s")
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
-def tls_secret(folder: Path, name: str) -> dict[str, str]:
-    files = {"ca.crt": "ca.crt", "tls.crt": f"{name}.crt", "tls.key": f"{name}.key"}
-    return {key: (folder / file).read_text() for key, file in files.items()}
+def prepare_secrets(release: Release) -> Path:
+    """Create what the variant `secrets` names, and return the directory of the clients' CA."""
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"metadata": {"name": "backups"}, "spec": spec}
+    release.create([{"apiVersion": "v1", "kind": "PersistentVolumeClaim"} | claim])
+    release.set_password()
+    pods, service = f"*.trouped.{release.name}.svc", f"trouped-client.{release.name}.svc"
+    release.issue_certificate("peers", pods)
+    return release.issue_certificate("clients", pods, service, "localhost", "127.0.0.1")
 
 
-@pytest.fixture
-def pods(tmp_path: Path) -> Iterator[Pods]:
-    """Room for four pods, with the Secrets that the manual has an operator create."""
-    with simulated_pods(tmp_path, 4) as simulated:
-        simulated.secrets["root"] = {"password": PASSWORD}
-        for name, hosts in {"peers": [], "clients": ["trouped-client.default.svc"]}.items():
-            run(ROOT / "deploy/certificates.sh", tmp_path / name, "*.trouped.default.svc", *hosts)
-            simulated.secrets[name] = tls_secret(tmp_path / name, "member")
-        yield simulated
+def check_access(release: Release, pki: Path) -> None:
+    """Keys need a user, while the commands in the chart's notes work as they are."""
+    with pytest.raises(ToolError, match=r"user name is empty|permission denied"):
+        release.keys(0)
+    report = release.exec(0, "troupectl", "doctor", "--local", "--command-timeout=30s")
+    print(report)  # noqa: T201
+    assert "it needs --" not in report
+    context = ssl.create_default_context(cafile=pki / "ca.crt")
+    context.load_cert_chain(pki / "client.crt", pki / "client.key")
+    for host in ("localhost", "127.0.0.1"):
+        with release.port_forward(0, 2379) as port:
+            request = urllib.request.Request(f"https://{host}:{port}/debug/actors")
+            request.add_header("Accept", "text/html")
+            with urllib.request.urlopen(request, context=context, timeout=60) as page:
+                assert b"<html" in page.read()
 
 
-def deploy(pods: Pods, variant: str, *settings: str) -> list[Object]:
-    """Apply a variant, and issue its new Certificates in place of cert-manager."""
-    objects = render(variant, "preStopSeconds=1", *settings)
-    pods.apply(objects)
-    for spec in (one["spec"] for one in objects if one["kind"] == "Certificate"):
-        authority = Authority(pods.folder / "issuer")
-        authority.issue("tls", common_name=spec["commonName"], hosts=spec["dnsNames"])
-        pods.secrets.setdefault(spec["secretName"], tls_secret(authority.folder, "tls"))
-    return objects
+def test_a_cluster_grows_heals_upgrades_and_shrinks(release: Release) -> None:
+    pki = prepare_secrets(release)
+    release.upgrade("secrets")
+    release.await_ready(0, 1, 2)
+    release.troupectl(0, "put", "first", "1", AS_ROOT)
+    check_access(release, pki)
 
-
-def voters(pods: Pods) -> dict[str, int]:
-    listed = json.loads(pods.exec(0, "etcdctl", "member", "list", "-w=json", *AS_ROOT))
-    return {one["name"]: one["ID"] for one in listed["members"] if not one.get("isLearner")}
-
-
-def start(pods: Pods, *ordinals: int) -> None:
-    for ordinal in ordinals:
-        pods.start(ordinal)
-    pods.become_ready(*ordinals)
-
-
-def keys(pods: Pods, ordinal: int) -> list[str]:
-    return pods.exec(ordinal, "troupectl", "get", "", "--prefix", "--keys-only", *AS_ROOT).split()
-
-
-@pytest.mark.parametrize("variant", ["users", "secrets", "cert-manager"])
-def test_a_cluster_with_users_grows_heals_upgrades_and_shrinks(pods: Pods, variant: str) -> None:
-    (job,) = jobs(deploy(pods, variant), "enable-auth")
-    start(pods, 0, 1, 2)
-    pods.exec(0, "troupectl", "put", "first", "1", *AS_ROOT)
-    with pytest.raises(AssertionError, match=r"user name is empty|permission denied"):
-        pods.exec(0, "troupectl", "get", "first")
-
-    deploy(pods, variant, "replicas=4")
-    start(pods, 3)
-    before = voters(pods)
+    release.upgrade("secrets", "replicas=4")
+    release.await_ready(3)
+    before = release.voters(AS_ROOT)
     assert len(before) == 4
 
-    pods.stop(1)
-    shutil.rmtree(pods.folder / "data-1")
-    start(pods, 1)
-    replaced = voters(pods)
+    release.delete_pods(1, claims=(1,))
+    release.await_ready(1)
+    replaced = release.voters(AS_ROOT)
     assert replaced["trouped-1"] != before["trouped-1"]
 
-    deploy(pods, variant, "replicas=4,bootstrap=false,extraArgs={--metrics=extensive}")
-    for ordinal in (3, 2, 1, 0):
-        assert pods.stop(ordinal) == 0
-        pods.exec((ordinal + 1) % 4, "troupectl", "put", str(ordinal), "1", *AS_ROOT)
-        start(pods, ordinal)
-    assert "already enabled" in pods.run_job(job)
-    assert voters(pods) == replaced
+    release.upgrade("secrets", "replicas=4,bootstrap=false")
+    release.await_rollout()
+    release.troupectl(0, "put", "later", "1", AS_ROOT)
+    assert release.voters(AS_ROOT) == replaced
 
-    pods.exec(0, "troupectl", "leave", "trouped-3", *AS_ROOT)
-    eventually(lambda: not pods.passes(3, "readinessProbe"), "the removed pod is not ready")
-    assert sorted(voters(pods)) == ["trouped-0", "trouped-1", "trouped-2"]
-    for ordinal in range(3):
-        assert keys(pods, ordinal) == ["0", "1", "2", "3", "first"]
-        assert pods.passes(ordinal, "startupProbe")
-        assert pods.passes(ordinal, "livenessProbe")
-    with urllib.request.urlopen(f"http://{pods.network.address(0)}:2381/metrics") as scrape:
-        assert b"etcd_server_has_leader 1" in scrape.read()
+    release.troupectl(0, "leave", "trouped-3", AS_ROOT)
+    release.wait("condition=Ready=false", "pod/trouped-3")
+    release.upgrade("secrets", "bootstrap=false")
+    assert sorted(release.voters(AS_ROOT)) == ["trouped-0", "trouped-1", "trouped-2"]
+    assert [release.keys(n, AS_ROOT) for n in range(3)] == [["first", "later"]] * 3
+    metrics = f"/api/v1/namespaces/{release.name}/pods/trouped-0:2381/proxy/metrics"
+    assert "etcd_server_has_leader 1" in release.kubectl("get", f"--raw={metrics}")
 
 
-def test_the_job_protects_a_cluster_that_has_users_and_explains_a_bad_password(pods: Pods) -> None:
-    deploy(pods, "secrets", "replicas=1,auth.enabled=false,auth.existingSecret=")
-    start(pods, 0)
-    pods.exec(0, "etcdctl", "user", "add", "root:earlier")
-    job = only(render("secrets", "replicas=1"), "Job")
+def test_the_names_requested_from_cert_manager_suffice(release: Release) -> None:
+    """The test issues the Certificates itself. The fourth member has to join."""
+    objects = release.template("cert-manager", "replicas=4")
+    issued = {}
+    for spec in (one["spec"] for one in objects if one["kind"] == "Certificate"):
+        hosts = spec["dnsNames"] + spec.get("ipAddresses", [])
+        issued[spec["secretName"]] = release.issue_certificate(spec["secretName"], *hosts)
+    release.set_password()
 
+    release.apply([one for one in objects if one["kind"] not in ("Certificate", "Job")])
+    release.await_ready(0, 1, 2, 3)
+
+    check_access(release, issued["trouped-client-tls"])
+    assert "already enabled" in release.run_job(only(objects, "Job")["spec"])
+    assert len(release.voters(AS_ROOT)) == 4
+
+
+def test_the_job_protects_a_cluster_that_has_users_and_explains_a_bad_password(
+    release: Release,
+) -> None:
     def run_with(password: str) -> str:
-        pods.secrets["root"]["password"] = password
-        return pods.run_job(job)
+        release.set_password(password)
+        return release.run_job(only(release.template("secrets"), "Job")["spec"])
 
-    with pytest.raises(AssertionError, match="without spaces or a newline\n"):
+    prepare_secrets(release)
+    release.upgrade("secrets", "replicas=1,auth.enabled=false,auth.existingSecret=")
+    release.await_ready(0)
+    release.exec(0, "etcdctl", "user", "add", "root:earlier", *PATIENT)
+
+    with pytest.raises(ToolError, match="without spaces or a newline\n"):
         run_with("two words")
     assert "Authentication Enabled" in run_with(f"{PASSWORD}\r\n")
-    with pytest.raises(AssertionError, match="the current password\n"):
+    with pytest.raises(ToolError, match="the current password\n"):
         run_with("other")
-
-    assert keys(pods, 0) == []
-    pods.exec(0, "troupectl", "doctor", "--data-dir=/var/lib/trouped/member.etcd")
+    assert release.keys(0, AS_ROOT) == []
 
 
 @pytest.mark.parametrize(
     ("setting", "lost", "forcing"),
     [
         ("recovery.survivor=trouped-1", (0, 2), [1]),
-        ("extraArgs={--force-new-cluster}", (), []),
+        ("updateStrategy.type=OnDelete,extraArgs={--force-new-cluster}", (), []),
     ],
 )
-def test_a_recovery_behind_cached_names_leaves_one_cluster(
-    pods: Pods, setting: str, lost: tuple[int, ...], forcing: list[int]
+def test_a_recovery_leaves_one_cluster(
+    release: Release, setting: str, lost: tuple[int, ...], forcing: list[int]
 ) -> None:
-    deploy(pods, "users")
-    start(pods, 0, 1, 2)
-    pods.exec(1, "troupectl", "put", "before", "1", *AS_ROOT)
-    for ordinal in range(3):
-        pods.stop(ordinal)
-    for ordinal in lost:
-        shutil.rmtree(pods.folder / f"data-{ordinal}")
+    release.set_password()
+    release.upgrade("users")
+    release.await_ready(0, 1, 2)
+    release.troupectl(1, "put", "before", "1", AS_ROOT)
 
-    pods.cache_seconds = 30
-    deploy(pods, "users", setting)
-    start(pods, 0, 1, 2)
-    pods.exec(0, "troupectl", "put", "later", "1", *AS_ROOT)
+    release.upgrade("users", setting)
+    release.delete_pods(0, 1, 2, claims=lost)
+    release.await_ready(0, 1, 2)
+    release.troupectl(0, "put", "later", "1", AS_ROOT)
 
-    logs = [pods.containers.log(ordinal) for ordinal in range(3)]
-    assert [n for n, log in enumerate(logs) if "forcing a new cluster" in log] == forcing
-    assert [keys(pods, ordinal) for ordinal in range(3)] == [["before", "later"]] * 3
-    assert all(".svc:2380: no connection to" in log for log in logs)
+    assert [n for n in range(3) if "forcing a new cluster" in release.log(n)] == forcing
+    assert [release.keys(n, AS_ROOT) for n in range(3)] == [["before", "later"]] * 3
 
 
-def test_a_backup_is_restored_into_one_member_which_then_grows(pods: Pods) -> None:
-    job = only(deploy(pods, "secrets", "replicas=1"), "Job")
-    start(pods, 0)
-    pods.run_job(job)
-    pods.exec(0, "troupectl", "put", "archived", "1", *AS_ROOT)
-    assert pods.stop(0) == 0
-    shutil.rmtree(pods.folder / "data-0")
+def test_a_backup_is_restored_into_one_member_which_then_grows(release: Release) -> None:
+    prepare_secrets(release)
+    release.upgrade("secrets", "replicas=1")
+    release.troupectl(0, "put", "archived", "1", AS_ROOT)
+    release.helm("uninstall", "trouped")
+    release.kubectl("delete", "pvc/data-trouped-0")
 
-    deploy(pods, "restore", "bootstrap=false")
-    start(pods, 0)
-    pods.exec(0, "troupectl", "put", "later", "1", *AS_ROOT)
-    pods.stop(0)
-    start(pods, 0)
-    deploy(pods, "restore", "replicas=3,backup.restoreFrom=")
-    start(pods, 1, 2)
-    pods.stop(0)
-    start(pods, 0)
+    release.upgrade("restore", "bootstrap=false")
+    release.await_ready(0)
+    release.troupectl(0, "put", "later", "1", AS_ROOT)
+    release.delete_pods(0)
+    release.await_ready(0)
+    release.upgrade("restore", "replicas=3,backup.restoreFrom=")
+    release.await_rollout()
 
-    assert len(voters(pods)) == 3
-    assert keys(pods, 2) == ["archived", "later"]
-
-
-def test_the_manuals_values_back_up_to_s3(tmp_path: Path) -> None:
-    pytest.importorskip("boto3")
-    with fake_s3() as s3:
-        confined = s3_environment(s3.server_port)
-        secret = {key: confined.pop(key) for key in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
-        objects = render("manual", f"backup.s3.endpoint={confined['AWS_ENDPOINT_URL']}")
-        (container,) = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"]
-        environ = environment(container, 0, {"trouped-s3": secret})
-        assert environ["AWS_ENDPOINT_URL"] == confined["AWS_ENDPOINT_URL"]
-        del environ["ETCD_INITIAL_ROOT_PASSWORD_FILE"]  # this member has no volumes
-        flags = [flag for flag in container["args"] if flag.startswith("--backup-")]
-
-        with Member(tmp_path, flags=flags, environ=confined | environ):
-            eventually(lambda: bool(s3.objects), "the member uploads")
+    assert len(release.voters(AS_ROOT)) == 3
+    assert release.keys(2, AS_ROOT) == ["archived", "later"]

@@ -12,6 +12,8 @@ from typing import Any, Final
 import pytest
 import yaml
 
+from tests.compat.upgrade.releases import COMMITS
+
 ROOT: Final = Path(__file__).parents[3]
 CHART: Final = ROOT / "deploy" / "helm" / "trouped"
 NEEDS_HELM: Final = pytest.mark.skipif(
@@ -86,8 +88,14 @@ def run(*command: str | Path, stdin: str = "", home: Path = Path("/nonexistent")
         command, input=stdin, capture_output=True, text=True, env=environ, check=False
     )
     if done.returncode:
-        raise ToolError(done.stderr or done.stdout)
+        raise ToolError(done.stdout + done.stderr)
     return done.stdout
+
+
+def released_source(version: str, folder: Path) -> Path:
+    """Unpack a release from this repository's history into `folder`, and return that."""
+    run("sh", "-c", 'git -C "$0" archive "$1" | tar -xC "$2"', ROOT, COMMITS[version], folder)
+    return folder
 
 
 def render(
@@ -105,12 +113,6 @@ def only(objects: list[Object], kind: str) -> Object:
     """Return the single object of a kind."""
     (found,) = (one for one in objects if one["kind"] == kind)
     return found
-
-
-def jobs(objects: list[Object], container: str) -> list[Object]:
-    """Return the Jobs whose container has that name."""
-    found = [one for one in objects if one["kind"] == "Job"]
-    return [one for one in found if pod_spec(one)["containers"][0]["name"] == container]
 
 
 def pod_spec(owner: Object) -> Object:
