@@ -88,7 +88,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = bench.parser(__doc__)
     add = options.add_argument
     add("fleets", nargs="*", type=fleet_name, metavar="FLEET", help="run these; write no file")
-    add("--seconds", type=bench.positive(float), default=20.0, help="of a run (20)")
+    add("--seconds", type=bench.positive(float), default=10.0, help="of a run (10)")
     add("--also", action="append", default=[], metavar="PROGRAM", help="a further server")
     given = options.parse_intermixed_args(arguments)
     servers, measured = bench.servers(given, *given.also), {}

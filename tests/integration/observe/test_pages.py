@@ -21,6 +21,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http import debug_actors
 from trouped.actors.gateway.http.debug_actors import Rates
 from trouped.actors.metrics.actor import BUCKET_BITS, buckets
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -102,6 +103,9 @@ def test_explain_endpoint_accepts_the_options_of_the_command(
     with Client(member.endpoint) as client:
         for _ in range(12):
             assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
+    turns = partial(member.view.shm.get, "gateway-0", GatewayState.turns.cell)
+    before = turns()
+    eventually(lambda: turns() >= before + 2, "a whole tick has noted the slow calls")
 
     everything = get(member, "/explain.json?limit=1000")
     totals = sorted((one["total_ns"] for one in everything["slowest"]), reverse=True)
