@@ -25,7 +25,7 @@ bench-sites:       ## members on long, thin or lossy links; needs root: 13 minut
 bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sustain: 45 minutes
 	$(PYTHON) -m benchmarks.kubernetes
 
-bench-fleet:       ## CPU and event times with 500 and 5,000 connected services: seven minutes
+bench-fleet:       ## CPU and event times with 500 and 5,000 connected services: six minutes
 	$(PYTHON) -m benchmarks.fleet
 
 bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute
