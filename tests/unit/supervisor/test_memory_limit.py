@@ -16,6 +16,11 @@ from trouped.supervisor.startup.container import warn_if_memory_is_short
 FILE, S3 = "--backup-url=file:///backup", "--backup-url=s3://bucket"
 
 
+@pytest.fixture(autouse=True)
+def s3_without_its_extra(monkeypatch):
+    monkeypatch.setattr("trouped.storage.archive.urls.check_url", lambda url: None)
+
+
 def configured(memory_mib: int, flags: str, cores: int = 1) -> Config:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(host_limits, "usable_cores", lambda: cores)
