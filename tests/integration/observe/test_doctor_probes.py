@@ -86,10 +86,11 @@ def test_a_local_doctor_probes_with_the_variables_of_a_pod(tmp_path: Path, monke
     monkeypatch.setenv("ETCDCTL_CACERT", str(authority.path))
     with member:
         enable_auth(member, "secret")
-        report = doctor("--local", f"--data-dir={member.data_dir}")
+        flags = "--local", f"--data-dir={member.data_dir}"
 
-    assert f"read at {url}" in str(report["checked"])
-    assert "cert" not in str(report["unchecked"])
+        # A gateway's vitals name the advertised URLs from its next sample on.
+        eventually(lambda: f"read at {url}" in str(doctor(*flags)["checked"]), "the URL is probed")
+        assert "cert" not in str(doctor(*flags)["unchecked"])
 
 
 def test_wrong_advertised_url_is_named_and_the_endpoint_is_probed(tmp_path: Path) -> None:
