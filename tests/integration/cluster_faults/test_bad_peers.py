@@ -47,7 +47,9 @@ def silence(_: Random) -> bytes:
     return b""
 
 
-REJECTED = "rejected connection on peer endpoint"
+REJECTED = '"transport","msg":"rejected connection on peer endpoint"'
+REJECTED_BY_RAFT = REJECTED.replace("transport", "raft-node")
+"""The raft node has its own limit: one line a minute for each of its two reasons."""
 
 
 def half_greeting(chance: Random) -> bytes:
@@ -157,6 +159,8 @@ def test_garbage_at_the_peer_ports_changes_nothing(
     assert max(grown) < 256 << 20
     if cluster.is_trouped:
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
+        for member in cluster.members:
+            assert member.log.count(REJECTED_BY_RAFT) <= 2 * (1 + elapsed // 60)
         for reason in (MALFORMED, STRANGER):
             assert any(reason in member.log for member in cluster.members)
     assert not load.errors
@@ -206,6 +210,8 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
         rejected = [line for line in cluster.members[0].log.splitlines() if REJECTED in line]
         assert json.loads(rejected[-1])["total"]["cluster"] > 0
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
+        for member in cluster.members:
+            assert member.log.count(REJECTED_BY_RAFT) <= 2 * (1 + elapsed // 60)
     assert not load.errors
     assert (cluster.leader(), cluster.term()) == (leader, term)
 
