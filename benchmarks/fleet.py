@@ -53,8 +53,10 @@ def measure(
     server = replace(servers[which], extra=(*servers[which].extra, "--bcrypt-cost=4"))
     with clusters([server], MEMBERS, parent, tls=bool(secure)) as (cluster,):
         flags = {"services": services, "seconds": seconds, "auth": bool(secure)}
-        command = tied_to_parent(go_load.command("fleet", go_load.target(cluster) | flags))
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as generator:
+        command = go_load.command("fleet", go_load.target(cluster) | flags)
+        with subprocess.Popen(
+            tied_to_parent(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as generator:
             assert generator.stdout is not None
             if not generator.stdout.readline():
                 raise GeneratorError(f"{fleet} services could not register at {server.label}")

@@ -12,7 +12,7 @@ from tests.support import effort
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.migration.clusters import Target, etcd_cluster, fences, fill
-from tests.support.migration.load import Load, keep_alive
+from tests.support.migration.load import LOCK_TTL, Load, keep_alive
 from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
 
@@ -83,7 +83,9 @@ def test_three_members_with_100000_keys_are_promoted_under_load(tmp_path, figure
 def kill_during_promotion(folder, step, victim, keys):
     with etcd_cluster(folder, 3) as source:
         fill(source.client(source.members[0]), keys)
-        with Load(source, target := Target(folder, source, 3)) as load, target:
+        # While the whole target restarts, nothing renews the lock's lease at the source.
+        lock_ttl = 60 if victim == "all" else LOCK_TTL
+        with Load(source, target := Target(folder, source, 3), lock_ttl) as load, target:
             load.move()
             leader = target.leader()
             target.failpoint(leader, step, '1*sleep("1500ms")')

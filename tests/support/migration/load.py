@@ -41,8 +41,9 @@ def keep_alive(endpoint: str, lease: int) -> int | None:
 class Load:
     """Writers on both sides, a watcher that moves from the source to the target, and a lock."""
 
-    def __init__(self, source: Cluster, target: Cluster) -> None:
+    def __init__(self, source: Cluster, target: Cluster, lock_ttl: int = LOCK_TTL) -> None:
         self._source, self._target = source, target
+        self._lock_ttl = lock_ttl
         self._stopping = threading.Event()
         self._pool = ThreadPoolExecutor(16)
         self._jobs: list[Any] = []
@@ -59,7 +60,7 @@ class Load:
     def __enter__(self) -> Self:
         """Take the lock, and start the source's clients."""
         client = self._source.client(self._source.members[0])
-        granted = client.call(pb.LeaseGrantRequest(TTL=LOCK_TTL), pb.LeaseGrantResponse)
+        granted = client.call(pb.LeaseGrantRequest(TTL=self._lock_ttl), pb.LeaseGrantResponse)
         self.lease = granted.ID
         request = LockRequest(name=b"/lock", lease=self.lease).SerializeToString()
         with grpc.insecure_channel(client.endpoint, options=OPTIONS) as channel:
@@ -135,7 +136,8 @@ class Load:
     def _hold_lock(self) -> None:
         for turn in itertools.count():
             endpoints = self._serving.endpoints
-            assert keep_alive(endpoints[turn % len(endpoints)], self.lease) in (LOCK_TTL, None)
+            ttl = keep_alive(endpoints[turn % len(endpoints)], self.lease)
+            assert ttl in (self._lock_ttl, None), "the lock's lease has expired"
             if self._stopping.wait(0.2):
                 return
 
