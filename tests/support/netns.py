@@ -129,7 +129,7 @@ class Network:
             try:
                 _run("ip", "netns", "add", self._hub)
                 self._link(self._outer, self._hub, "clients")
-                _run("ip", "addr", "add", f"{self._subnet}.1/24", "dev", self._outer)
+                self._route_clients()
             except NetworkError:
                 self._take_down()
                 continue
@@ -140,7 +140,6 @@ class Network:
         _run(*at_hub, "link", "add", "bridge", "type", "bridge")
         _run(*at_hub, "link", "set", "bridge", "up")
         _run(*at_hub, "link", "set", "clients", "master", "bridge", "up")
-        _run("ip", "link", "set", self._outer, "up")
         for number in range(self.size):
             name = f"{self._prefix}n{number}"
             _run("ip", "netns", "add", name)
@@ -153,6 +152,18 @@ class Network:
             _run(*within, "ip", "link", "set", "lo", "up")
             _run(*within, "ip", "addr", "add", f"{self.address(number)}/24", "dev", "eth0")
             _run(*within, "ip", "link", "set", "eth0", "up")
+
+    def _route_clients(self) -> None:
+        """Give the clients their address by a local route, and their interface no address.
+
+        Chromium aborts its requests whenever an address of the host changes, which would fail the
+        page's tests that run at the same time.
+        """
+        address, device = f"{self._subnet}.1", ("dev", self._outer)
+        _run("ip", "link", "set", self._outer, "addrgenmode", "none")
+        _run("ip", "link", "set", self._outer, "up")
+        _run("ip", "route", "add", "local", address, *device)
+        _run("ip", "route", "add", f"{self._subnet}.0/24", *device, "src", address)
 
     def _link(self, outer: str, namespace: str, name: str) -> None:
         """Create a veth pair with `outer` in the host's namespace and `name` in `namespace`."""

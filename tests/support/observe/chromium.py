@@ -80,6 +80,7 @@ class Browser:
         orders, self._commands = os.pipe()
         self._answers, answers = os.pipe()
         command = [binary, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
+        command += ["--disable-background-networking", "--disable-component-update"]
         command += [f"--user-data-dir={self._folder}", "--remote-debugging-pipe", "about:blank"]
         self._process = subprocess.Popen(
             ["bash", "-c", f'exec "$@" 3<&{orders} 4>&{answers}', "bash", *command],
@@ -161,7 +162,9 @@ class Browser:
         """Wait until an expression holds; return how long it took."""
         began = time.monotonic()
         while not self.evaluate(expression):
-            assert time.monotonic() - began < seconds, f"not within {seconds} s: {expression}"
+            assert time.monotonic() - began < seconds, (
+                f"not within {seconds} s: {expression}; the page's problems: {self.problems}"
+            )
             time.sleep(0.02)
         return time.monotonic() - began
 
