@@ -26,7 +26,7 @@ from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads, Serve
-from trouped.actors.gateway.kv.write_queue import Receiver
+from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, Receiver
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
@@ -97,6 +97,7 @@ class LocalDispatcher:
             resources.session_id,
             self._send_propose,
             self.deliver,
+            queue_bytes_max=min(QUEUE_BYTES_MAX, resources.request_bytes_max),
             timeout=timeout,
             timed_out=timeouts.of_proposal,
             refuse=self._refuse,

@@ -26,6 +26,7 @@ from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -74,7 +75,7 @@ class Listeners:
         interceptor: HeaderCheck,
         endpoints: MemberEndpoints,
         backend: Backend,
-        is_congested: Callable[[], bool],
+        upload_budget: UploadBudget,
         *,
         holds: bool = False,
     ) -> None:
@@ -93,7 +94,7 @@ class Listeners:
         clients.turns.schedule = backend.in_turn
         clients.holds = holds
         clients.backlog = self._backlog
-        clients.is_congested = is_congested
+        clients.upload_budget = upload_budget
         clients.may_accept = self._may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
         clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
@@ -121,6 +122,7 @@ class Listeners:
         }
         for server in self._http_servers.values():
             server.backlog = self._backlog
+            server.upload_budget = upload_budget
             server.may_accept = self._may_accept_http
         self._balance.tick(env.monotonic())
 

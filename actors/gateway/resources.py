@@ -22,7 +22,7 @@ from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.token_factory import tokens_of
 from trouped.environment import env
-from trouped.policy.memory import response_capacity
+from trouped.policy.memory import request_capacity, response_capacity
 from trouped.transport.local.cgroup import usable_memory_bytes
 
 
@@ -60,6 +60,7 @@ class Resources:
             others,
             actor.log.warning,
         )
+        self.request_bytes_max = request_capacity(usable_memory_bytes(), config)
         self.bulk = BulkSteps(actor.loop)
         self.listeners = Listeners(context, shm, actor.metric, actor.log, self.memory.backlog)
         self.shared.unread_revision = 0

@@ -49,6 +49,7 @@ from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.net.grpc.router import Interceptor, build_router
 from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.upload_budget import UploadBudget
 from trouped.storage.db.database import exists
 from trouped.storage.read.key_count import KeyCount
 from trouped.storage.read.reader import Reader
@@ -169,7 +170,10 @@ def wire(resources: Resources, reader: Reader) -> Components:
         HeaderCheck(status),
         endpoints,
         backend,
-        lambda: local.proposals.is_congested(saves_memory=config.saves_memory),
+        UploadBudget(
+            resources.request_bytes_max // 4,
+            lambda: local.proposals.is_congested(saves_memory=config.saves_memory),
+        ),
         holds=not is_published,
     )
     startup.listen_if_protected()

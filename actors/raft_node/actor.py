@@ -80,9 +80,11 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.environment import env
 from trouped.policy.early_commits import EARLY_COMMIT_RELEASE, may_commit_early
 from trouped.policy.egress import Outlet
+from trouped.policy.memory import raft_log_capacity
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry, EntryType
+from trouped.transport.local.cgroup import usable_memory_bytes
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
@@ -190,7 +192,9 @@ class RaftNode(Actor):
             partial(self.links.is_open, "applier"),
             wake_at,
         )
-        self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
+        capacity = raft_log_capacity(usable_memory_bytes(), self.context.config)
+        self._log_capacity = capacity
+        self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log, capacity)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._replicator = Replicator(node, wake_at)
         self._reads = PendingReads(node)
@@ -399,7 +403,7 @@ class RaftNode(Actor):
             is_applier_behind=is_behind,
         )
         self._mover.tick(now)
-        is_full = log.size_bytes > BACKLOG_BYTES_MAX
+        is_full = log.size_bytes > min(BACKLOG_BYTES_MAX, self._log_capacity)
         self._receiver.refuses_entries = is_full and is_behind
         self._receiver.refuses_catch_up = is_full and log.applied < log.committed
         self._elections.raft_ticked(self._transport.active_peers)

@@ -3,7 +3,8 @@
 After installing a snapshot, a follower needs every entry that was appended while the snapshot was
 created, sent and verified. The leader retains these until the follower has them, or for
 KEPT_SECONDS after the transfer (etcd's releaseDelayAfterSnapshot). Otherwise a busy leader would
-send one snapshot after another. Retention stops if the entries use more memory than KEPT_BYTES_MAX.
+send one snapshot after another. If the entries use too much memory, only those that are retained
+on disk remain (retention.py).
 
 A failed transfer is reported to Raft only after RETRY_SECONDS, because Raft then starts another.
 """
@@ -42,8 +43,14 @@ class _Kept:
 class SnapshotSends:
     """The leader's snapshot transfers, and the Raft log entries retained for each of them."""
 
-    def __init__(self, node: RawNode, send: Callable[[SendSnapshot], bool], log: Logger) -> None:
-        """`send(request)` sends to the snapshotter, and returns False if it is not connected."""
+    def __init__(
+        self, node: RawNode, send: Callable[[SendSnapshot], bool], log: Logger, capacity: int
+    ) -> None:
+        """`send(request)` sends to the snapshotter, and returns False if it is not connected.
+
+        `capacity` is how many bytes of entries the member's memory allows.
+        """
+        self._kept_bytes_max = min(KEPT_BYTES_MAX, capacity)
         self._node = node
         self._send = send
         self._log = log
@@ -103,11 +110,10 @@ class SnapshotSends:
     def kept_from(self, memory_bytes: int) -> float:
         """Return the highest index to which the Raft log may be compacted; inf if unrestricted.
 
-        `memory_bytes` is the size of the entries in memory. Above KEPT_BYTES_MAX, retention is
-        abandoned.
+        `memory_bytes` is the size of the entries in memory. Above the limit, retention ends.
         """
         needed = {member: kept for member, kept in self._kept.items() if kept.index < inf}
-        if needed and memory_bytes > KEPT_BYTES_MAX:
+        if needed and memory_bytes > self._kept_bytes_max:
             self._log.warning(
                 "stopped retaining Raft log entries for in-flight snapshots: limit exceeded",
                 **{"remote-peer-ids": [f"{member:x}" for member in needed]},

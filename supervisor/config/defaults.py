@@ -93,8 +93,7 @@ def _with_gateways(config: Config, cores: int, memory_bytes: int) -> Config:
     if config.gateways:
         return config
     gateways = host_limits.default_gateways(cores, memory_bytes)
-    # Fewer than two would save nothing, because of the standby.
-    while gateways > 2 and 0 < memory_bytes < needed_bytes(replace(config, gateways=gateways)):
+    while gateways > 1 and 0 < memory_bytes < needed_bytes(replace(config, gateways=gateways)):
         gateways -= 1
     return replace(config, gateways=gateways, standby_gateways=int(gateways == 1))
 

@@ -112,7 +112,7 @@ SUITES: Final = (
         "limits",
         "Members serve with little memory or CPU",
         "member/test_large_lists.py member/test_little_cpu.py member/test_bad_input.py "
-        "unit/net/test_edge.py",
+        "member/test_memory_minimum.py unit/net/test_edge.py",
     ),
     Suite("soak", "All features hold together under faults", "soak"),
     Suite("backup", "A restore equals its source", "backup member/test_backup.py"),

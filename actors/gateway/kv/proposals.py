@@ -87,6 +87,7 @@ class Proposals:
         send: Callable[[Propose], bool],
         deliver: Callable[[Receiver, int, bytes], None],
         *,
+        queue_bytes_max: int,
         timeout: float,
         timed_out: Callable[[float], Status],
         refuse: Callable[[Receiver, Status], None],
@@ -125,7 +126,7 @@ class Proposals:
         self._timeout = timeout
         self._timed_out = timed_out
         self._next_id = 1
-        self.queue = WriteQueue()
+        self.queue = WriteQueue(queue_bytes_max)
         self._limit = WriteWindow()
         self._applier_work_ns = applier_work_ns
         self._clock = clock
@@ -147,9 +148,8 @@ class Proposals:
 
     def is_congested(self, *, saves_memory: bool) -> bool:
         """Whether so many bytes of writes are pending that large requests should wait."""
-        if saves_memory:
-            return self.unanswered_bytes >= CREDIT_BYTES // 8
-        return self.queue.size >= CREDIT_BYTES
+        pending = self.unanswered_bytes if saves_memory else self.queue.size
+        return pending >= self.queue.bytes_max // 4
 
     def held_back(self) -> Counter[str]:
         """Return how many of each client's writes wait for their turn, not just for a batch."""

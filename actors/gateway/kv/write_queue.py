@@ -45,10 +45,11 @@ Queued = tuple[int, bytes, Receiver, Arrival]
 class WriteQueue(FairQueue[Queued]):
     """The queued writes of one gateway."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int) -> None:
         super().__init__(_client, QUANTUM)
         self._arrival = Arrival()
-        self._roomy_cost = min(QUEUE_MAX * REQUEST_COST, QUEUE_BYTES_MAX)  # below both limits
+        self.bytes_max = bytes_max
+        self._roomy_cost = min(QUEUE_MAX * REQUEST_COST, bytes_max)  # below both limits
         self.size = 0
         """The bytes of all requests."""
         self._last_flow: Hashable = None
@@ -65,7 +66,7 @@ class WriteQueue(FairQueue[Queued]):
             return False
         if self.cost < self._roomy_cost:
             return True
-        while len(self) >= QUEUE_MAX or self.size >= QUEUE_BYTES_MAX:
+        while len(self) >= QUEUE_MAX or self.size >= self.bytes_max:
             if not self._refuse_greedier(_flow(op, answer)):
                 return False
         return True

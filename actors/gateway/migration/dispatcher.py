@@ -77,6 +77,7 @@ class MigrationDispatcher:
         self._timeout = config.request_timeout_seconds
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
+        self._bytes_max = min(IN_FLIGHT_BYTES_MAX, resources.request_bytes_max)
         self._cut_off_watches()
         ttl_seconds = config.auth_token_ttl_seconds or TTL_SECONDS
         self._renewals = self._actor.loop.create_task(
@@ -103,7 +104,7 @@ class MigrationDispatcher:
     def start(self, answer: Waiter, work: Callable[[], Awaitable[None]], size: int = 0) -> None:
         """Run `work()` for a request of `size` bytes; fail `answer` on an error or a timeout."""
         share = 1 + RESERVE if getattr(answer, "path", b"") in LOCAL_PATHS else 1
-        if len(self._tasks) >= share * IN_FLIGHT_MAX or self._bytes > share * IN_FLIGHT_BYTES_MAX:
+        if len(self._tasks) >= share * IN_FLIGHT_MAX or self._bytes > share * self._bytes_max:
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
 

@@ -46,6 +46,7 @@ from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.read_turns import ReadTurns
 
 __all__ = ["ClientProtocol", "ClientServer"]
@@ -309,7 +310,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 certificate_name=self.certificate_name,
                 http_routes=routes,
                 date=server.date,
-                is_congested=server.is_congested,
+                upload_budget=server.upload_budget,
                 backlog=server.backlog,
                 holder=self,
             )
@@ -322,6 +323,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 on_dirty=self._on_dirty,
                 date=server.date,
                 peer_common_name=self.certificate_name,
+                upload_budget=server.upload_budget,
             )
         if server.draining:
             self.connection.drain()
@@ -489,7 +491,7 @@ class ClientServer:
       LEAVE_PAUSE.
     - `intercept` may reject any call on the connections made after it was set.
     - While `holds` is True, gRPC clients can connect but get no response; HTTP routes are served.
-    - While `is_congested()` is true, flow control keeps clients from sending large HTTP/2 requests.
+    - `upload_budget` decides when large requests are received. Several servers may share one.
     - `backlog` counts the output that clients have not read. Several servers may share one.
     """
 
@@ -522,7 +524,7 @@ class ClientServer:
         self.may_accept: Callable[[int], bool] | None = None
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
-        self.is_congested: Callable[[], bool] = bool
+        self.upload_budget = UploadBudget()
         self.backlog = Backlog()
         self.turns = ReadTurns(self.buffer, loop.call_soon, clock)
         self.sanitizer_state = SanitizerState()

@@ -21,24 +21,30 @@ ARCHIVER_BYTES: Final = 48 << 20
 S3_BYTES: Final = 80 << 20  # boto3, and three parts of an upload
 MIRROR_BYTES: Final = 160 << 20  # mostly the limit of the changes that it buffers during the copy
 MARGIN_BYTES: Final = 64 << 20
-"""For bursts of large writes, helper processes, program code and the kernel's socket buffers."""
+"""For helper processes, program code, fragmentation and the kernel's socket buffers."""
+BURST_BYTES: Final = 32 << 20
+"""What a burst of large writes adds to each active gateway, and once to the other actors."""
 AMPLE_BYTES: Final = 480 << 20
 """The spare memory of which responses leave enough for both the margin and whole caches."""
+REQUESTS_BYTES_MIN: Final = 16 << 20
+RAFT_LOG_BYTES_MIN: Final = 48 << 20
 STEP_BYTES: Final = 32 << 20
 UNKNOWN_BYTES: Final = 1 << 40
 
 
 def needed_bytes(settings: Settings[Any]) -> int:
     """Return the least memory with which a member is safe from the OOM killer under load."""
-    needed = (_actors_bytes(settings) + MARGIN_BYTES) * 8 // 7  # responses get an eighth
+    steady = _actors_bytes(settings) + MARGIN_BYTES
+    for_writes = steady + (settings.gateways + 1) * BURST_BYTES
+    needed = max(for_writes, steady * 8 // 7)  # responses get an eighth
     return needed + -needed % STEP_BYTES
 
 
 def saves_memory(memory_bytes: int, settings: Settings[Any]) -> bool:
     """Return whether the member must do with smaller caches and queues.
 
-    The applier's page cache and the Raft entries in memory are then halved, and flow control admits
-    an eighth as many large requests.
+    The applier's page cache and the Raft entries in memory are then halved, and a connection
+    may send an eighth as many large requests at once.
     """
     return 0 < memory_bytes < _actors_bytes(settings) + AMPLE_BYTES
 
@@ -53,6 +59,21 @@ def response_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
     spare = memory_bytes - _actors_bytes(settings)
     margin = MARGIN_BYTES - _gateways(settings) * RELEASED_BYTES
     return max(min(spare * 80 // 100, spare - margin), memory_bytes // 8)
+
+
+def request_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
+    """Return how many bytes of writes one gateway may queue.
+
+    It may receive a quarter as much at once. Requests are copied on their way, so they get half of
+    the gateway's share of the memory for responses.
+    """
+    share = response_capacity(memory_bytes, settings) // _gateways(settings)
+    return max(share // 2, REQUESTS_BYTES_MIN)
+
+
+def raft_log_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
+    """Return how many bytes of entries the raft node may hold for a slow applier or a snapshot."""
+    return max(response_capacity(memory_bytes, settings) // 2, RAFT_LOG_BYTES_MIN)
 
 
 def _actors_bytes(settings: Settings[Any]) -> int:

@@ -85,7 +85,7 @@ def test_out_of_memory_kills_are_named_and_a_plain_kill_is_not(tmp_path: Path) -
         for event in (other, named, zygote):
             assert (event["reason"], event["out_of_memory"]) == (REASON, True)
         assert f'"actor":"compactor","reason":"{REASON}"' in member.log
-        assert "raise the memory limit to at least 320 MiB" in member.log
+        assert "raise the memory limit to at least 352 MiB" in member.log
         found = tree(member.view)
         exits = {child["name"]: child["last_exit"] for child in found["children"]}
         assert exits["compactor"] == found["zygote"]["last_exit"] == REASON

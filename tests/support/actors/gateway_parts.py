@@ -5,6 +5,7 @@ from __future__ import annotations
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.reads import Reads
+from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX
 from trouped.kv.errors import TIMEOUT
 from trouped.policy.egress import Trust
 
@@ -19,6 +20,7 @@ def make_proposals(*arguments, **connections) -> Proposals:
     idle = {
         "refuse": lambda answer, status: answer.fail(status),
         "callers": lambda answers: None,
+        "queue_bytes_max": QUEUE_BYTES_MAX,
         "again": None,
         "is_removed": lambda: False,
         "applier_work_ns": lambda: 0,

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from trouped.net.http.http2 import Limits
-from trouped.policy.memory import response_capacity
+from trouped.policy.memory import request_capacity, response_capacity
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.load import parse
@@ -39,9 +39,9 @@ def advice(memory_mib: int, flags: str) -> list[str]:
     ("flags", "mib", "more"),
     [
         ("", 384, ""),
-        ("--gateways=1", 320, ""),
+        ("--gateways=1", 352, ""),
         ("--gateways=1 --enable-distributed-tracing", 352, ""),
-        ("--gateways=3", 416, ", or lower --gateways"),
+        ("--gateways=3", 512, ", or lower --gateways"),
         (FILE, 448, ""),
         (S3, 512, ""),
         ("--follow=http://source.test:2379", 576, ""),
@@ -53,7 +53,7 @@ def test_the_minimum_counts_the_actors_that_run(flags: str, mib: int, more: str)
 
 
 @pytest.mark.parametrize(
-    ("mib", "flags", "gateways"), [(384, "", 2), (512, "", 4), (512, S3, 2), (0, S3, 7)]
+    ("mib", "flags", "gateways"), [(384, "", 1), (512, "", 3), (512, S3, 1), (0, S3, 7)]
 )
 def test_the_default_gateways_fit_beside_the_other_actors(mib, flags, gateways) -> None:
     assert configured(mib, flags, cores=8).gateways == gateways
@@ -80,3 +80,11 @@ def test_responses_and_caches_share_the_rest(mib, flags, responses_mib, saves_me
     assert response_capacity(mib << 20, config) >> 20 == responses_mib
     assert config.saves_memory is saves_memory
     assert Limits.of(config).upload_bytes_max >> 20 == (4 if saves_memory else 32)
+
+
+@pytest.mark.parametrize(
+    ("mib", "flags", "requests_mib"),
+    [(128, "", 16), (384, "", 20), (512, "", 51), (8192, "--gateways=8", 384)],
+)
+def test_requests_get_a_part_of_each_gateways_share(mib, flags, requests_mib) -> None:
+    assert request_capacity(mib << 20, configured(mib, flags)) >> 20 == requests_mib

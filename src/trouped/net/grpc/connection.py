@@ -52,6 +52,7 @@ from trouped.net.http.http2 import (
 )
 from trouped.net.http.http2_requests import HttpStreams
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.http.uploads import Uploads
 
 __all__ = ["Call", "GrpcConnection", "Kind", "Limits", "Method", "Payload", "StreamHandler"]
@@ -86,7 +87,7 @@ class GrpcConnection:
     `certificate_name` is the Common Name in the client's verified certificate. It is "" without
     TLS, without a certificate, or without --client-cert-auth.
 
-    While `is_congested()` is true, flow control keeps clients from sending large requests.
+    While `upload_budget` has no room, flow control keeps the client from sending large requests.
     `answered` becomes True whenever the last byte of a finite response (not a watch, for example)
     has been taken for sending; the owner resets it.
 
@@ -142,7 +143,7 @@ class GrpcConnection:
         identify: Identify | None = None,
         http_routes: HttpRoutes | None = None,
         date: Callable[[], str] | None = None,
-        is_congested: Callable[[], bool] = bool,
+        upload_budget: UploadBudget | None = None,
         backlog: Backlog | None = None,
         holder: Holder | None = None,
     ) -> None:
@@ -161,7 +162,7 @@ class GrpcConnection:
         self._sanitizer_state = sanitizer_state or SanitizerState()
         now = clock()
         self.http2 = Http2Connection(limits, now, screened=self._sanitizer_state.requests(now))
-        self._uploads = Uploads(self.http2, limits, is_congested)
+        self._uploads = Uploads(self.http2, limits, upload_budget or UploadBudget())
         self._http_routes = http_routes
         self._date = date
         self._http: HttpStreams | None = None  # created for the first non-gRPC request
@@ -722,6 +723,7 @@ class GrpcConnection:
         self._blocked.clear()
         self._awaiting_capacity.clear()
         self._next_deadline = NEVER
+        self._uploads.lost()
         self.http2.lost()
         self.on_dirty = self._holder = None
         for call in calls:

@@ -1,10 +1,11 @@
 """The server side of an HTTP/1.1 connection, without I/O.
 
 Requests are dispatched to the router one at a time. Pipelined requests wait in a bounded queue;
-when it is full, `reading` becomes False. A handler may respond at once or later, in one piece or in
-chunks. Malformed input, or an HTTP/1.1 request without a Host header, gets a 400 response and
-closes the connection. HTTP/1.0 clients get no chunked encoding, and get an explicit keep-alive
-header if their connection stays open.
+when it is full, or while a large body waits for the server's budget (upload_budget.py), `reading`
+is False. A handler may respond at once or later, in one piece or in chunks. Malformed input, or an
+HTTP/1.1 request without a Host header, gets a 400 response and closes the connection. HTTP/1.0
+clients get no chunked encoding, and get an explicit keep-alive header if their connection stays
+open.
 
 The `Upgrade` header is ignored, just as etcd's plaintext port ignores curl's offer of HTTP/2 (h2c).
 The exception is a WebSocket upgrade on a path listed in `HttpRoutes.websockets`: no more HTTP is
@@ -35,6 +36,7 @@ from trouped.net.http.messages import (
 from trouped.net.http.routes import (
     HttpRoutes,
 )
+from trouped.net.http.upload_budget import UploadBudget
 
 PENDING_MAX: Final = 16
 _LENGTH_DIGITS_MAX: Final = 19
@@ -102,6 +104,7 @@ class Http1Connection:
         "_bare_lines",
         "_body",
         "_body_size",
+        "_budget",
         "_clock",
         "_crossed_boundary",
         "_current",
@@ -112,14 +115,17 @@ class Http1Connection:
         "_head_fed",
         "_header_count",
         "_headers",
+        "_is_admitted",
         "_out",
         "_parser",
         "_pending",
         "_position",
+        "_retry_at",
         "_routes",
         "_state",
         "_switched",
         "_target",
+        "_timeout_at",
         "closed",
         "dirty",
         "limits",
@@ -127,7 +133,6 @@ class Http1Connection:
         "peer",
         "peer_common_name",
         "refused",
-        "wake_at",
     )
 
     certificate_name: Final = ""
@@ -142,7 +147,11 @@ class Http1Connection:
         on_dirty: Callable[[], None] | None = None,
         date: Callable[[], str] | None = None,
         peer_common_name: str = "",
+        upload_budget: UploadBudget | None = None,
     ) -> None:
+        self._budget = upload_budget or UploadBudget()
+        self._is_admitted = False  # whether the budget has let the current body in
+        self._retry_at = NEVER  # when a body that waits tries again
         self._routes = routes
         self.peer_common_name = peer_common_name
         self.limits = limits
@@ -161,7 +170,7 @@ class Http1Connection:
         self.closed = False
         self.refused = False  # whether it was closed while the client may still be sending
         self.dirty = False
-        self.wake_at = clock() + limits.handshake_timeout
+        self._timeout_at = clock() + limits.handshake_timeout
         self._reset_message()
         self._after_cr = False  # whether the last byte parsed was a CR
         self._parser = httptools.HttpRequestParser(self)
@@ -176,6 +185,11 @@ class Http1Connection:
         self._position = _BETWEEN
         self._body: list[bytes] = []
         self._body_size = 0
+
+    @property
+    def wake_at(self) -> float:
+        """The clock time, in seconds, at which `wake` must next be called."""
+        return min(self._timeout_at, self._retry_at)
 
     @property
     def busy(self) -> int:
@@ -199,7 +213,7 @@ class Http1Connection:
     @property
     def reading(self) -> bool:
         """Whether to keep reading from the socket; False while too much input is queued."""
-        return len(self._pending) < PENDING_MAX and not self._early_data
+        return len(self._pending) < PENDING_MAX and not self._early_data and self._retry_at == NEVER
 
     def mark(self) -> None:
         """Mark the connection as having data to send, so that the server flushes it."""
@@ -212,6 +226,8 @@ class Http1Connection:
         """Process bytes from the client. A route handler may be called before this returns."""
         if self._state is _OPEN and not self.closed:
             self._parse(memoryview(data))
+            if self._body_size > self.limits.stream_window and self._retry_at == NEVER:
+                self._admit_body(self._clock())
         elif self._state is _State.SWITCHED:
             if self._switched is not None and not self.closed:
                 self._switched.receive(bytes(data))
@@ -220,6 +236,25 @@ class Http1Connection:
             self._early_data += data
             return
         self._next()
+
+    def _admit_body(self, now: float) -> None:
+        """Reserve memory for the rest of a large body, or else wait for the next try."""
+        if self._is_admitted or self.closed:
+            return
+        size = self._declared_length() or self.limits.http1_body_bytes_max
+        self._is_admitted = self._budget.reserve(self, size, now)
+        self._retry_at = NEVER if self._is_admitted else self._budget.next_try(now)
+
+    def _release_body(self) -> None:
+        if self._is_admitted:
+            self._budget.release(self)
+        self._is_admitted, self._retry_at = False, NEVER
+
+    def _declared_length(self) -> int:
+        """Return the Content-Length, or 0 if there is none."""
+        # int() rejects thousands of digits, and leading zeros may fill the whole head.
+        length = self._headers.get("content-length", "").lstrip("0")[:_LENGTH_DIGITS_MAX]
+        return int(length) if length.isdecimal() else 0
 
     def _parse(self, view: memoryview) -> None:
         while view and not self.closed and self._state is _OPEN:
@@ -322,7 +357,7 @@ class Http1Connection:
         self._crossed_boundary = True
         self._position = _HEAD
         if self._current is None:
-            self.wake_at = self._clock() + self.limits.http1_idle_timeout
+            self._timeout_at = self._clock() + self.limits.http1_idle_timeout
 
     def on_url(self, url: bytes) -> None:
         """Collect the request target, which may arrive in parts."""
@@ -359,11 +394,7 @@ class Http1Connection:
             raise _RefusedError(400, "missing required Host header")
         if host and not _HOST.fullmatch(host):
             raise _RefusedError(400, "malformed Host header")
-        # int() rejects thousands of digits, and leading zeros may fill the whole head.
-        length = self._headers.get("content-length", "").lstrip("0")
-        if length.isdecimal() and (
-            len(length) > _LENGTH_DIGITS_MAX or int(length) > self.limits.http1_body_bytes_max
-        ):
+        if self._declared_length() > self.limits.http1_body_bytes_max:
             raise _RefusedError(413)
         if self._headers.get("expect", "").lower() == "100-continue" and not self.busy:
             self._out.append(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -386,6 +417,7 @@ class Http1Connection:
         request.is_http10 = parser.get_http_version() == "1.0"
         self._state = _OPEN if request.keep_alive else _State.LAST_REQUEST
         self._pending.append(request)
+        self._release_body()
         self._reset_message()
         self._crossed_boundary = True
 
@@ -400,7 +432,7 @@ class Http1Connection:
         """
         if self._current is None and self._pending and not self.closed:
             request = self._current = self._pending.popleft()
-            self.wake_at = NEVER
+            self._timeout_at = NEVER
             self._routes.handle(request)
 
     def switch(self, head: bytes, protocol: Switched) -> None:
@@ -501,12 +533,13 @@ class Http1Connection:
         if not keep_alive or (self._state is not _OPEN and not self._pending):
             self._end_connection()
         else:
-            self.wake_at = self._clock() + self.limits.http1_idle_timeout
+            self._timeout_at = self._clock() + self.limits.http1_idle_timeout
         self.mark()
 
     def _end_connection(self) -> None:
         self.closed = True
-        self.wake_at = NEVER
+        self._release_body()
+        self._timeout_at = NEVER
         self._pending.clear()
         current, self._current = self._current, None
         if current is not None:
@@ -530,8 +563,10 @@ class Http1Connection:
         return data
 
     def wake(self, now: float) -> None:
-        """Close the connection if it has been idle, or a request incomplete, for too long."""
-        if now >= self.wake_at and not self.closed:
+        """Let a waiting body in, and close a connection that is idle or incomplete for too long."""
+        if now >= self._retry_at:
+            self._admit_body(now)
+        if now >= self._timeout_at and not self.closed:
             if self._target or self._body_size:
                 self._out.append(self._head(Response(408), 0, keep_alive=False))
             self._end_connection()

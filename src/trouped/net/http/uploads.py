@@ -6,18 +6,15 @@ take unbounded memory.
 
 A request is *large* if it is longer than a stream's initial flow-control window. A large request is
 *admitted*, which means that its window is opened, only if all admitted requests fit in
-`upload_bytes_max` and the server is not congested. Other large requests wait with a closed window,
-first come, first served. Small requests and open streaming calls are never delayed.
+`upload_bytes_max` and the server's budget has room (upload_budget.py). Other large requests wait
+with a closed window, first come, first served. Small requests and open streaming calls are never
+delayed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
-
 from trouped.net.http.http2 import NEVER, Http2Connection, Limits
-
-RETRY_SECONDS: Final = 0.01
+from trouped.net.http.upload_budget import UploadBudget
 
 
 class Uploads:
@@ -26,14 +23,12 @@ class Uploads:
     The owner must call `admit` when the clock reaches `wake_at`.
     """
 
-    __slots__ = ("_bytes", "_http2", "_is_congested", "_limits", "_waiting", "sizes", "wake_at")
+    __slots__ = ("_budget", "_bytes", "_http2", "_limits", "_waiting", "sizes", "wake_at")
 
-    def __init__(
-        self, http2: Http2Connection, limits: Limits, is_congested: Callable[[], bool]
-    ) -> None:
+    def __init__(self, http2: Http2Connection, limits: Limits, budget: UploadBudget) -> None:
         self._http2 = http2
         self._limits = limits
-        self._is_congested = is_congested
+        self._budget = budget
         self.sizes: dict[int, int] = {}  # of admitted and waiting requests
         self._waiting: dict[int, None] = {}
         self._bytes = 0  # the sum of the admitted sizes
@@ -48,7 +43,7 @@ class Uploads:
             return
         self.sizes[stream_id] = size
         self._waiting[stream_id] = None
-        self.admit(now)
+        self._admit_in_turn(now)
         if stream_id in self._waiting:
             self._http2.set_stream_window(stream_id, 0)
 
@@ -59,18 +54,34 @@ class Uploads:
             del self._waiting[stream_id]
         else:
             self._bytes -= size
-        self.admit(now)
+            self._budget.release((self, stream_id))
+        self._admit_in_turn(now)
+
+    def lost(self) -> None:
+        """Remove all requests, because the client has disconnected."""
+        for stream_id in self.sizes:
+            self._budget.release((self, stream_id))
+        self.sizes.clear()
+        self._waiting.clear()
+
+    def _admit_in_turn(self, now: float) -> None:
+        if not self._waiting or self.wake_at != NEVER:
+            return
+        if self._budget.has_waiters(now):
+            self.wake_at = self._budget.next_try(now)
+        else:
+            self.admit(now)
 
     def admit(self, now: float) -> None:
-        """Open the flow-control windows of the waiting requests that fit `upload_bytes_max`."""
+        """Open the flow-control windows of the waiting requests for which there is room."""
         self.wake_at = NEVER
         while self._waiting:
             stream_id = next(iter(self._waiting))
             size = self.sizes[stream_id]
             if self._bytes and self._bytes + size > self._limits.upload_bytes_max:
                 return
-            if self._is_congested():
-                self.wake_at = now + RETRY_SECONDS
+            if not self._budget.reserve((self, stream_id), size, now):
+                self.wake_at = self._budget.next_try(now)
                 return
             del self._waiting[stream_id]
             self._bytes += size

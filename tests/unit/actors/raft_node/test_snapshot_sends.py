@@ -38,14 +38,14 @@ class Leader:
 
 
 class Harness:
-    def __init__(self) -> None:
+    def __init__(self, capacity: int = 1 << 40) -> None:
         leader: Any = Leader()
         self.leader = leader
         self.orders: list[SendSnapshot] = []
         self.warnings: list[str] = []
         self.lives = True
         log: Any = SimpleNamespace(warning=lambda text, **_: self.warnings.append(text))
-        self.transfers = SnapshotSends(leader, self._send, log)
+        self.transfers = SnapshotSends(leader, self._send, log, capacity)
 
     def _send(self, order: SendSnapshot) -> bool:
         self.orders.append(order)
@@ -174,3 +174,11 @@ def test_a_missing_or_restarted_snapshotter_fails_the_transfer_at_once(harness: 
     assert harness.leader.reported[1:] == [(FOLLOWER, True), (OTHER, False)]
     assert harness.kept == 150
     assert [order.to for order in harness.orders] == [OTHER, OTHER, FOLLOWER]
+
+
+def test_a_member_with_little_memory_stops_retaining_sooner() -> None:
+    harness = Harness(capacity=1000)
+    harness.begin()
+
+    assert harness.transfers.kept_from(1000) == 100
+    assert harness.transfers.kept_from(1001) == inf

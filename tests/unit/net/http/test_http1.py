@@ -9,12 +9,13 @@ from trouped.net.grpc.connection import Limits
 from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes, method_not_allowed
+from trouped.net.http.upload_budget import UploadBudget
 
 
 class Site:
     """A connection to routes that answer at once, later, by prefix, and with what was posted."""
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    def __init__(self, limits: Limits | None = None, **options) -> None:
         self.clock = Clock()
         self.waiting: list[Request] = []
         self.routes = routes = HttpRoutes()
@@ -25,7 +26,7 @@ class Site:
         routes.add("/livez/", lambda request: Response(200, request.path.encode()))
         routes.add("/livez/deep/", lambda _: Response(200, b"deep"))
         self.connection = Http1Connection(
-            routes, limits or Limits(), self.clock, peer="client:1", date=lambda: "today"
+            routes, limits or Limits(), self.clock, peer="client:1", date=lambda: "today", **options
         )
 
     def send(self, data: bytes) -> bytes:
@@ -716,3 +717,23 @@ def test_spaces_after_a_header_value_do_not_count() -> None:
     answer = Site().send(b"POST /echo HTTP/1.1\r\nHost: x \t\r\nContent-Length: 1 \r\n\r\na")
 
     assert body_of(answer) == b"a"
+
+
+@pytest.mark.parametrize("disconnects", [False, True])
+def test_a_large_body_is_not_read_while_another_has_the_budget(disconnects: bool) -> None:
+    budget, half = UploadBudget(300_000), bytes(100_000)
+    first, second = Site(upload_budget=budget), Site(upload_budget=budget)
+    for site in (first, second):
+        site.send(b"POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n" + half)
+    second.connection.wake(second.connection.wake_at)
+    assert (first.connection.reading, second.connection.reading) == (True, False)
+
+    if disconnects:
+        first.connection.lost()
+    else:
+        assert body_of(first.send(half)) == 2 * half
+    second.connection.wake(second.connection.wake_at)
+
+    assert second.connection.reading
+    assert body_of(second.send(half)) == 2 * half
+    assert second.connection.wake_at == second.clock.now + Limits().http1_idle_timeout

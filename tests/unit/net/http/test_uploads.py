@@ -1,10 +1,12 @@
-"""Large requests on one connection are queued by flow control instead of being refused."""
+"""Large requests are queued by flow control instead of being refused."""
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.api.wire import ECHO, LATER, Wire
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.uploads import RETRY_SECONDS
+from trouped.net.http.upload_budget import RESERVED_SECONDS, RETRY_SECONDS, UploadBudget
 
 MESSAGE = bytes(1_000_000)
 
@@ -36,9 +38,7 @@ def test_a_request_larger_than_the_budget_is_received_alone() -> None:
 
 def test_a_stalled_upload_holds_up_no_small_request_and_gives_way_when_cancelled() -> None:
     wire = Wire(limits=Limits(upload_bytes_max=1_500_000))
-    stalled = wire.open(LATER)
-    wire.client.send_data(stalled, b"\0" + len(MESSAGE).to_bytes(4) + b"x")
-    wire.exchange()
+    stalled = stall(wire)
     send_large(wire, 1)
 
     assert wire.call(ECHO, b"small").messages == [b"small"]
@@ -51,7 +51,7 @@ def test_a_stalled_upload_holds_up_no_small_request_and_gives_way_when_cancelled
 
 def test_large_requests_wait_while_the_server_is_congested() -> None:
     congested = [True]
-    wire = Wire(is_congested=lambda: congested[0])
+    wire = Wire(upload_budget=UploadBudget(is_congested=lambda: congested[0]))
     send_large(wire, 2)
     wire.exchange()
     assert not wire.service.waiting
@@ -62,3 +62,56 @@ def test_large_requests_wait_while_the_server_is_congested() -> None:
     wire.exchange()
 
     assert len(wire.service.waiting) == 2
+
+
+def stall(wire: Wire) -> int:
+    """Begin a large request, and send no more of it."""
+    stream_id = wire.open(LATER)
+    wire.client.send_data(stream_id, b"\0" + len(MESSAGE).to_bytes(4) + b"x")
+    wire.exchange()
+    return stream_id
+
+
+def retry(wire: Wire) -> None:
+    wire.clock.now = wire.server.wake_at
+    wire.server.wake(wire.clock.now)
+    wire.exchange()
+
+
+@pytest.mark.parametrize("end", ["cancelled", "disconnected", "expired"])
+def test_connections_share_the_budget(end: str) -> None:
+    budget = UploadBudget(1_500_000)
+    first, second = Wire(upload_budget=budget), Wire(upload_budget=budget)
+    stalled = stall(first)
+    send_large(second, 1)
+    second.exchange()
+    retry(second)
+    assert not second.service.waiting
+
+    if end == "cancelled":
+        first.client.reset_stream(stalled)
+        first.exchange()
+    elif end == "disconnected":
+        first.server.lost()
+    else:
+        second.clock.now += RESERVED_SECONDS
+    second.server.wake(max(second.clock.now, second.server.wake_at))
+    second.exchange()
+
+    assert len(second.service.waiting) == 1
+
+
+def test_a_busy_connection_lets_a_waiting_one_have_its_turn() -> None:
+    budget, limits = UploadBudget(1_500_000), Limits(upload_bytes_max=1_500_000)
+    busy, other = Wire(limits=limits, upload_budget=budget), Wire(upload_budget=budget)
+    stalled = stall(busy)
+    stall(busy)
+    send_large(other, 1)
+    other.exchange()
+
+    busy.client.reset_stream(stalled)
+    busy.exchange()
+    assert other.server.wake_at < busy.server.wake_at
+    retry(other)
+
+    assert len(other.service.waiting) == 1

@@ -15,7 +15,7 @@ from trouped.actors.gateway.kv.proposals import (
     Proposals,
     SessionClosedError,
 )
-from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, QUEUE_MAX
+from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, QUEUE_MAX, WriteQueue
 from trouped.actors.runtime.batching import HOLD_SECONDS
 from trouped.kv.batch import Op
 from trouped.kv.errors import (
@@ -460,9 +460,12 @@ def test_only_a_lone_connection_may_keep_the_applier_busy_for_longer(
 
 
 def test_large_requests_wait_sooner_if_memory_is_short(proposals: Proposals) -> None:
-    for _ in range(8):
-        assert not proposals.is_congested(saves_memory=True)
-        proposals.add(Op.PUT, bytes(1 << 20), Asker())
+    proposals.queue = WriteQueue(4 << 20)
+    assert not proposals.is_congested(saves_memory=True)
+    proposals.add(Op.PUT, bytes(1 << 20), Asker())
+    assert proposals.is_congested(saves_memory=False)
+
+    proposals.flush(0.0)
 
     assert proposals.is_congested(saves_memory=True)
     assert not proposals.is_congested(saves_memory=False)

@@ -7,7 +7,7 @@ import pytest
 from tests.support.actors.gateway_parts import make_proposals
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from trouped.actors.gateway.kv.write_cost import RANGE_COST, cost_of
-from trouped.actors.gateway.kv.write_queue import WriteQueue
+from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, WriteQueue
 from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, TxnRequest
 from trouped.kv.batch import Op
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS
@@ -65,7 +65,7 @@ def test_slow_deletes_go_one_at_a_time_and_leave_room_for_a_put() -> None:
 
 
 def test_expensive_requests_do_not_fill_the_queue_sooner() -> None:
-    queue, client = WriteQueue(), Remote("a:1")
+    queue, client = WriteQueue(QUEUE_BYTES_MAX), Remote("a:1")
     for _ in range(10_000):
         queue.add(Op.DELETE_RANGE, DELETE_ALL, client)
 
@@ -74,7 +74,7 @@ def test_expensive_requests_do_not_fill_the_queue_sooner() -> None:
 
 @pytest.mark.parametrize("addresses", [(("a", 1), ("b", 1)), ("", "")], ids=["tcp", "unix"])
 def test_an_applier_backlog_refuses_the_longest_queue(addresses) -> None:
-    queue = WriteQueue()
+    queue = WriteQueue(QUEUE_BYTES_MAX)
     greedy, modest = (Remote(peer_name(address)) for address in addresses)
     for _ in range(100):
         queue.add(Op.PUT, b"put", greedy)

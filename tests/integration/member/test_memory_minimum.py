@@ -1,0 +1,167 @@
+"""Three members survive heavy writes with the least memory that they accept without a warning.
+
+`pytest -s` prints the members' peak memory in each phase.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+import urllib.request
+from base64 import b64encode
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from random import randbytes
+from typing import Final
+from urllib.error import HTTPError
+
+import pytest
+
+from tests.support.backup.fake_s3 import fake_s3
+from tests.support.backup.s3 import BUCKET, s3_environment
+from tests.support.cgroups import new_cgroup
+from tests.support.cluster import Cluster
+from tests.support.migration.clusters import etcd_cluster
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.policy.memory import needed_bytes, saves_memory
+from trouped.pytest_trouped.client import Client
+from trouped.supervisor.config.load import parse
+from trouped.transport.local.cgroup import Cgroup
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+MIB: Final = 1 << 20
+SECONDS: Final = 180.0
+ONE_GATEWAY: Final = "--gateways=1"  # no standby's memory is left over for it
+READ: Final = pb.RangeRequest(key=b"a")
+TRACING: Final = (
+    "--enable-distributed-tracing",
+    "--distributed-tracing-sampling-rate=1000000",
+    "--distributed-tracing-address=127.0.0.1:1",
+)
+
+
+@contextmanager
+def limited_cluster(folder: Path, *flags: str, limit: int = 0, **options) -> Iterator[Cluster]:
+    flags = (ONE_GATEWAY, *flags)
+    limit = limit or needed_bytes(parse(flags, {}))
+    cluster = Cluster(folder, flags=["--peer-auto-tls", "--manage-space", *flags], **options)
+    with ExitStack() as stack:
+        for member in cluster.members:
+            group = stack.enter_context(new_cgroup(memory_bytes=limit))
+            member.binary = group.launcher(member.folder, member.binary)
+            member.flags.append(f"--audit-log={member.folder}/audit.log")
+        stack.enter_context(cluster)
+        assert not any("too little memory" in member.log for member in cluster.members)
+        print(f"\nlimit {limit // MIB} MiB")  # noqa: T201
+        yield cluster
+
+
+@contextmanager
+def without_kills(cluster: Cluster, phase: str) -> Iterator[None]:
+    cgroups = [Cgroup(member.pid) for member in cluster.members]
+    peaks, done = [0] * len(cgroups), threading.Event()
+
+    def sample() -> None:
+        while not done.wait(0.05):
+            for number, cgroup in enumerate(cgroups):
+                peaks[number] = max(peaks[number], cgroup.read().memory_used_bytes // MIB)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(sample)
+        try:
+            yield
+        finally:
+            done.set()
+            print(f"{phase}: peaks of {peaks} MiB")  # noqa: T201
+    assert [cgroup.oom_kills() for cgroup in cgroups] == [0] * len(cgroups)
+
+
+def write(endpoints: list[str], *, connections: int, puts: int, size: int) -> None:
+    """Send `puts` puts at once on each connection. An overloaded member may refuse some."""
+    value = randbytes(size)
+
+    def run(number: int) -> int:
+        with Client(endpoints[number % len(endpoints)]) as client:
+            keys = (b"%d/%d/%d" % (size, number, count) for count in range(puts))
+            requests = (pb.PutRequest(key=key, value=value) for key in keys)
+            calls = [client.begin(each, SECONDS, wait=True) for each in requests]
+            return sum(call().ok for call in calls)
+
+    with ThreadPoolExecutor(connections) as pool:
+        assert sum(pool.map(run, range(connections)))
+
+
+def write_json(url: str, *, connections: int, size: int) -> None:
+    body = json.dumps({"key": "YQ==", "value": b64encode(randbytes(size)).decode()}).encode()
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def run(_: int) -> int:
+        try:
+            response = opener.open(f"{url}/v3/kv/put", body, SECONDS)
+        except HTTPError as error:
+            response = error
+        with response:
+            return response.status
+
+    with ThreadPoolExecutor(connections) as pool:
+        assert 200 in list(pool.map(run, range(connections)))
+
+
+def load(cluster: Cluster) -> None:
+    leader, (follower, absent) = cluster.leader(), cluster.followers()
+    with without_kills(cluster, "filling the caches"):
+        write(cluster.endpoints, connections=30, puts=100, size=16_000)
+    with without_kills(cluster, "values too small for flow control"):
+        write([leader.endpoint], connections=30, puts=100, size=60_000)
+    with without_kills(cluster, "large values"):
+        write([leader.endpoint], connections=150, puts=1, size=MIB)
+    with without_kills(cluster, "large values as JSON"):
+        write_json(follower.url, connections=100, size=MIB)
+    absent.terminate()
+    write([leader.endpoint], connections=2, puts=30, size=MIB)
+    absent.spawn()
+    with without_kills(cluster, "a catch-up"):
+        write([leader.endpoint, follower.endpoint], connections=50, puts=2, size=MIB)
+        cluster.wait_applied(SECONDS)
+
+
+def test_a_plain_member(tmp_path: Path) -> None:
+    with limited_cluster(tmp_path) as cluster:
+        load(cluster)
+
+
+def test_with_a_backup_to_a_directory(tmp_path: Path) -> None:
+    with limited_cluster(tmp_path, f"--backup-url=file://{tmp_path}/backup") as cluster:
+        load(cluster)
+
+
+def test_with_a_backup_to_s3_and_tracing(tmp_path: Path) -> None:
+    pytest.importorskip("boto3")
+    with fake_s3() as s3:
+        flags, environ = (f"--backup-url=s3://{BUCKET}", *TRACING), s3_environment(s3.server_port)
+        with limited_cluster(tmp_path, *flags, environ=lambda _: environ) as cluster:
+            load(cluster)
+        assert s3.objects
+
+
+def test_with_the_least_memory_for_whole_caches(tmp_path: Path) -> None:
+    config = parse([ONE_GATEWAY], {})
+    limit = next(size for size in range(MIB, 1 << 40, MIB) if not saves_memory(size, config))
+    with limited_cluster(tmp_path, limit=limit) as cluster:
+        load(cluster)
+
+
+def test_during_a_migration(tmp_path: Path) -> None:
+    with etcd_cluster(tmp_path) as source:
+        write(source.endpoints, connections=10, puts=10, size=MIB)
+        with limited_cluster(tmp_path, f"--follow={source.endpoints[0]}") as copy:
+            with without_kills(copy, "the copy"):
+                write(source.endpoints, connections=30, puts=200, size=16_000)
+                leader = copy.leader()
+                copy.wait_for(lambda: copy.client(leader).answer(READ).ok, "the copy", SECONDS)
+            with without_kills(copy, "forwarded writes"):
+                write([leader.endpoint], connections=30, puts=100, size=60_000)
+                write([leader.endpoint], connections=150, puts=1, size=MIB)
+                copy.wait_for(lambda: copy.client(leader).answer(READ).ok, "the replay", SECONDS)
