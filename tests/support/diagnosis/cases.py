@@ -260,9 +260,11 @@ def little_memory(lab: Lab) -> Steps:
     victim = cluster.members[1]
     victim.binary = group.launcher(lab.folder, victim.binary)
     lab.start(cluster)
+    cgroup = Cgroup(victim.pid)
+    full = cgroup.read().memory_used_bytes + 700 * MIB
     victim.faults.hog("compactor", 700 * MIB, 60)
-    eventually(lambda: Cgroup(victim.pid).read().memory_used_bytes > 780 * MIB, "memory is used")
-    group.limit_memory(round(1.08 * Cgroup(victim.pid).read().memory_used_bytes))
+    eventually(lambda: cgroup.read().memory_used_bytes > full - 10 * MIB, "memory is used")
+    group.limit_memory(round(1.08 * full))
     yield "m2", "memory limit"
     group.limit_memory(0)
     victim.faults.heal()

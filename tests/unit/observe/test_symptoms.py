@@ -126,6 +126,12 @@ def test_lossy_links_are_blamed_on_their_common_end(three: Figures) -> None:
     assert three.findings() == ["warning link-lossy m1"]
 
 
+def test_a_connection_that_backs_off_is_found_beside_the_heartbeats(three: Figures) -> None:
+    three.pace("m1")["segments"]["m2"] = {"sent": 280, "resent": 7}
+
+    assert three.findings() == ["warning link-lossy m2"]
+
+
 def test_longer_round_trip_is_reported_if_clients_notice(three: Figures) -> None:
     three.pace("m1")["recent"]["ping m3"] = three.pace("m3")["recent"]["ping m1"] = 0.015
     assert three.findings() == []

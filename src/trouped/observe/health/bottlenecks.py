@@ -22,7 +22,8 @@ SLOW_SYNC_SECONDS: Final = 0.05
 ELECTION_ROUND_TRIPS: Final = 10
 QUEUEING_SECONDS: Final = 0.03
 RESENT_MIN: Final = 6
-RESENT_SHARE: Final = 0.03
+RESENT_SHARE: Final = 0.02
+"""A connection that loses every segment backs off, so it retransmits only about 3 % of a link's."""
 EXPLAIN: Final = "`troupectl explain` there shows the stages of its slowest requests."
 _CHECK_DISK: Final = "Check the disk with `iostat -x 1`. Move {} to a faster or quieter one."
 
