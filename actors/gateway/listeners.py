@@ -120,9 +120,10 @@ class Listeners:
             "http": ClientServer(loop, {}, named, http_limits),
             "metrics": ClientServer(loop, {}, endpoints.routes(for_metrics=True), http_limits),
         }
+        # The metrics port may be open to strangers, who must not hold up the clients' writes.
+        self._http_servers["http"].upload_budget = upload_budget
         for server in self._http_servers.values():
             server.backlog = self._backlog
-            server.upload_budget = upload_budget
             server.may_accept = self._may_accept_http
         self._balance.tick(env.monotonic())
 
