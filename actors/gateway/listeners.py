@@ -120,8 +120,10 @@ class Listeners:
             "http": ClientServer(loop, {}, named, http_limits),
             "metrics": ClientServer(loop, {}, endpoints.routes(for_metrics=True), http_limits),
         }
-        # The metrics port may be open to strangers, who must not hold up the clients' writes.
         self._http_servers["http"].upload_budget = upload_budget
+        # The metrics port may need no certificate, so its uploads must not delay the clients'
+        # writes. It receives one large request at a time.
+        self._http_servers["metrics"].upload_budget = UploadBudget(0)
         for server in self._http_servers.values():
             server.backlog = self._backlog
             server.may_accept = self._may_accept_http

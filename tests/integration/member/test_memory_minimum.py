@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import json
+import socket
 import threading
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import randbytes
 from typing import Final
@@ -27,6 +28,7 @@ from tests.support.migration.clusters import etcd_cluster
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.policy.memory import needed_bytes, saves_memory
 from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import free_port
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.cgroup import Cgroup
 
@@ -151,6 +153,28 @@ def test_with_the_least_memory_for_whole_caches(tmp_path: Path) -> None:
     limit = next(size for size in range(MIB, 1 << 40, MIB) if not saves_memory(size, config))
     with limited_cluster(tmp_path, limit=limit) as cluster:
         load(cluster)
+
+
+def test_unfinished_uploads_to_the_metrics_port(tmp_path: Path) -> None:
+    port, connections = free_port(), 150
+    head = b"POST /health HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % (4 * MIB)
+    unfinished = head + bytes(4 * MIB - 1)
+
+    def upload(sock: socket.socket) -> None:
+        with suppress(TimeoutError):  # the member does not read it yet
+            sock.sendall(unfinished)
+
+    flag = f"--listen-metrics-urls=http://127.0.0.1:{port}"
+    with (
+        limited_cluster(tmp_path, flag, size=1) as cluster,
+        ExitStack() as stack,
+        without_kills(cluster, "unfinished uploads"),
+    ):
+        opened = (socket.create_connection(("127.0.0.1", port), 5) for _ in range(connections))
+        sockets = [stack.enter_context(sock) for sock in opened]
+        with ThreadPoolExecutor(connections) as pool:
+            list(pool.map(upload, sockets))
+        write(cluster.endpoints, connections=1, puts=1, size=MIB)
 
 
 def test_during_a_migration(tmp_path: Path) -> None:
