@@ -159,7 +159,7 @@ def clean(path: bytes) -> bytes:
 def moved(request: Request, path: bytes) -> Response:
     """Return Go's redirect to the normalised path. Most clients follow it with a GET."""
     target = quote_from_bytes(path, safe="/$&+,:;=@~")
-    if request.query_string:
+    if request.has_query:
         target += f"?{request.query_string}"
     headers = (("Location", target),)
     if request.method not in ("GET", "HEAD"):

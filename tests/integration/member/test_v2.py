@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
@@ -106,6 +107,14 @@ def test_a_path_is_bytes_and_cleaned_as_by_go(client: V2Client) -> None:
     assert client.get("/odd").node["nodes"][0]["key"] == "/odd/\ufffd\n+"
     assert client.get("/odd/%ff%0A+/").status == 200
     assert (moved.status, moved.headers["Location"]) == (301, "/v2/keys/odd/x?sorted=true")
+
+
+def test_a_redirect_keeps_an_empty_query(endpoint: str) -> None:
+    with closing(HTTPConnection(endpoint, timeout=20)) as connection:
+        connection.request("PUT", "/v2/keys/a/b/%2e%2e?")
+        moved = connection.getresponse()
+
+    assert (moved.status, moved.headers["Location"]) == (301, "/v2/keys/a?")
 
 
 def test_machines_and_members_are_listed(endpoint: str, client: V2Client) -> None:

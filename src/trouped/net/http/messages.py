@@ -153,10 +153,11 @@ class Request:
     ) -> None:
         self._connection = connection
         self.method = method
-        path, _, query = target.partition(b"?")
+        path, question_mark, query = target.partition(b"?")
         if path.startswith((b"http://", b"https://")):  # absolute form, as to a proxy
             path = b"/" + path.split(b"/", 3)[3] if path.count(b"/") > 2 else b"/"
         self.raw_path = path
+        self.has_query = bool(question_mark)  # even if it is empty
         self.query_string = query.decode("latin-1")
         self.headers = headers
         if body:
