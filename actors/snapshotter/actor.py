@@ -83,7 +83,10 @@ A lower value slows every put a little, while a higher value raises the worst-ca
 # database has made them durable.
 LOG_BYTES_MAX: Final = scaled(24 << 20)
 SECONDS_MAX: Final = 2.0
-RETRY_SECONDS: Final = 0.2
+PAUSE_SECONDS: Final = 0.2
+"""The least time between the starts of checkpoints."""
+SHORT_PAUSE_SECONDS: Final = 0.05
+"""The same with little memory. A fast machine adds 50 MB of entries during the longer pause."""
 PURGE_SECONDS: Final = 10.0
 PURGE_RETRY_SECONDS: Final = 0.5
 """The time between purges while a replaced database file still takes space."""
@@ -251,7 +254,8 @@ class Snapshotter(Actor):
             return
         started = env.monotonic_ns()
         logged = self._raft.wal_bytes
-        self._next_checkpoint = env.monotonic() + RETRY_SECONDS
+        pause = SHORT_PAUSE_SECONDS if self.context.config.saves_memory else PAUSE_SECONDS
+        self._next_checkpoint = env.monotonic() + pause
         self._checkpoint_requested = False
         try:
             result = checkpointer.run()

@@ -64,11 +64,11 @@ def response_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
 def request_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
     """Return how many bytes of writes one gateway may queue.
 
-    It may receive a quarter as much at once. Requests are copied on their way, so they get half of
-    the gateway's share of the memory for responses.
+    It may receive a quarter as much at once. The minimum memory covers only the smallest queue.
+    Each actor on a write's way copies it, so queues get a quarter of the memory above that.
     """
-    share = response_capacity(memory_bytes, settings) // _gateways(settings)
-    return max(share // 2, REQUESTS_BYTES_MIN)
+    extra = (memory_bytes or UNKNOWN_BYTES) - needed_bytes(settings)
+    return max(extra // 4 // _gateways(settings), REQUESTS_BYTES_MIN)
 
 
 def raft_log_capacity(memory_bytes: int, settings: Settings[Any]) -> int:

@@ -148,6 +148,11 @@ def test_with_a_backup_to_s3_and_tracing(tmp_path: Path) -> None:
         assert s3.objects
 
 
+def test_with_the_memory_of_the_chart(tmp_path: Path) -> None:
+    with limited_cluster(tmp_path, limit=512 * MIB) as cluster:
+        load(cluster)
+
+
 def test_with_the_least_memory_for_whole_caches(tmp_path: Path) -> None:
     config = parse([ONE_GATEWAY], {})
     limit = next(size for size in range(MIB, 1 << 40, MIB) if not saves_memory(size, config))

@@ -84,7 +84,7 @@ def test_responses_and_caches_share_the_rest(mib, flags, responses_mib, saves_me
 
 @pytest.mark.parametrize(
     ("mib", "flags", "requests_mib"),
-    [(128, "", 16), (384, "", 20), (512, "", 51), (8192, "--gateways=8", 384)],
+    [(128, "", 16), (384, "", 16), (512, "", 16), (1024, "", 80), (8192, "--gateways=8", 229)],
 )
-def test_requests_get_a_part_of_each_gateways_share(mib, flags, requests_mib) -> None:
+def test_requests_get_a_part_of_the_memory_above_the_minimum(mib, flags, requests_mib) -> None:
     assert request_capacity(mib << 20, configured(mib, flags)) >> 20 == requests_mib

@@ -183,7 +183,7 @@ def test_a_checkpoint_is_triggered_by_growth_since_the_last_one(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshotter_module, "SECONDS_MAX", 1e9)
-    monkeypatch.setattr(snapshotter_module, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(snapshotter_module, "PAUSE_SECONDS", 0.0)
     leader = sides[LEADER]
 
     def checkpoints(size: int, entries_bytes: int = 0) -> int:
@@ -206,7 +206,7 @@ def test_a_checkpoint_is_triggered_by_growth_since_the_last_one(
 def test_wal_growth_without_new_entries_is_checkpointed_too(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshotter_module, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(snapshotter_module, "PAUSE_SECONDS", 0.0)
     leader = sides[LEADER]
     leader.database.put(1)
     found = []
@@ -309,7 +309,7 @@ def test_checkpoints_do_not_wait_for_a_transfer(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshotter_module, "SECONDS_MAX", 0.0)
-    monkeypatch.setattr(snapshotter_module, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(snapshotter_module, "PAUSE_SECONDS", 0.0)
     leader = sides[LEADER]
     leader.database.put(1500, size=2000)
     leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
