@@ -40,18 +40,11 @@ class UnevenSites(Scenario):
         with ExitStack() as faults:
             self._apply(faults)
             await asyncio.sleep(SETTLE_SECONDS)
-            terms = await self._watch_good_leader()
-            if terms == 1:  # a gain just above the threshold can take any time to cause a move
-                terms = await self._watch_good_leader()
-            assert terms == 0, "the leadership does not settle"
+            leader, settled = await cluster.await_leader(), cluster.raft.last_leader
+            self._check_leader(leader)
+            await asyncio.sleep(STAY_SECONDS)
+            assert cluster.raft.last_leader == settled, "the leadership does not settle"
             self._check_crossings()
-
-    async def _watch_good_leader(self) -> int:
-        """Check that the leader is well placed. Return how many terms begin in STAY_SECONDS."""
-        self._check_leader(await self.cluster.await_leader())
-        _, term = self.cluster.raft.last_leader
-        await asyncio.sleep(STAY_SECONDS)
-        return self.cluster.raft.last_leader[1] - term
 
     def _draw(self, leader: Member) -> None:
         chance, members = self.chance, self.cluster.members

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 BIN = Path(sys.executable).parent
-HANG_SECONDS = 900  # other suites of the release check can slow a run down twentyfold
 
 
 def run_pytest(folder: Path, *arguments: str) -> tuple[int, str]:
@@ -19,7 +18,7 @@ def run_pytest(folder: Path, *arguments: str) -> tuple[int, str]:
         cwd=folder,
         capture_output=True,
         text=True,
-        timeout=HANG_SECONDS,
+        timeout=180,
         check=False,
         env=environ,
     )
