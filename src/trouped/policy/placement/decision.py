@@ -4,6 +4,7 @@
 2. A candidate collects *evidence* while it would clearly serve clients better (forecast.py), and
    loses it otherwise. The leader hands over after 15 s of evidence, or after 3 s if it has lost a
    member that the candidate reaches. A stalled leader serves no client, and needs no evidence.
+   A gain that hovers around the threshold must grow to count, so that the leadership settles.
 3. A leader's links look worse because they carry the entries. So from a third of the evidence on,
    the candidate *rehearses*: it pads its reports to twice the size of the new entries. For the same
    reason, a member that is catching up is left out of the comparison. One that falls ever further
@@ -25,6 +26,10 @@ from trouped.policy.placement.report import Handover, Report, Seconds
 from trouped.policy.placement.stall import Stall
 
 GAIN_FACTOR: Final = 2.0
+UNDECIDED_SECONDS: Final = 25.0
+LATE_GAIN_FACTOR: Final = 2.5
+"""It applies after UNDECIDED_SECONDS of smaller gains. Otherwise, noise would prolong a rehearsal
+without end, and complete the evidence at some random time."""
 WORSE_FACTOR: Final = 3.0
 """It exceeds GAIN_FACTOR, because accepted times may rest on few samples."""
 HELPED_FACTOR: Final = 1.5
@@ -106,6 +111,7 @@ class Placement:
         self._election_seconds = election_seconds
         self._forecast = Forecast(election_seconds)
         self._evidence: dict[int, float] = {}
+        self._undecided_seconds = 0.0
         self._replication: dict[int, _Replication] = {}
         self._tried: set[int] = set()
         self._move: Move | None = None
@@ -195,6 +201,8 @@ class Placement:
         weights = dict.fromkeys(situation.followers, -1.0)
         if not self._is_accepted(current, situation.now):
             weights |= {one: self._weight(forecasts[one], current, situation) for one in forecasts}
+        is_undecided = self._evidence and any(weight > -1.0 for weight in weights.values())
+        self._undecided_seconds = self._undecided_seconds + passed if is_undecided else 0.0
         self._evidence = {
             one: min(max(0.0, self._evidence.get(one, 0.0) + weight * passed), EVIDENCE_SECONDS)
             for one, weight in weights.items()
@@ -203,7 +211,8 @@ class Placement:
 
     def _weight(self, new: Seconds, old: Seconds, situation: Situation) -> float:
         """Return by how much a second of this forecast changes a candidate's evidence."""
-        if not self._forecast.is_better(new, old, GAIN_FACTOR):
+        factor = GAIN_FACTOR if self._undecided_seconds < UNDECIDED_SECONDS else LATE_GAIN_FACTOR
+        if not self._forecast.is_better(new, old, factor):
             return DOUBTFUL_WEIGHT if self._forecast.is_better(new, old, HELPED_FACTOR) else -1.0
         if rescued := self._forecast.rescued(new, old):
             lost = {one for one, known in situation.followers.items() if not known.answers_pings}

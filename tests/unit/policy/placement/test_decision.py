@@ -123,6 +123,34 @@ def test_noise_and_passing_faults_cause_no_move() -> None:
     assert cluster.run(30) == (15, 2)
 
 
+def with_gain(factor: float) -> dict[tuple[int, int], float]:
+    """Return links on which a move to member 2 makes a typical write `factor` times as fast."""
+    seconds = 0.006 * factor**1.5 - 0.005
+    return {(1, 2): seconds, (1, 3): seconds}
+
+
+def test_a_gain_that_hovers_around_the_threshold_causes_no_late_move() -> None:
+    cluster = Cluster()
+
+    def hover() -> None:
+        cluster.links = with_gain(2.2 if cluster.ticks % 40 < 20 else 1.8)
+
+    assert cluster.run(30, hover) is None
+    assert cluster.placement.rehearser == 2
+    assert cluster.run(60, hover) is None
+    assert not cluster.placement.rehearser
+
+
+@pytest.mark.parametrize(("before", "after"), [(1.0, 2.1), (1.8, 2.6)])
+def test_a_clear_gain_causes_a_move_after_any_time(before, after) -> None:
+    cluster = Cluster(with_gain(before))
+    cluster.reported[1]["client_seconds"] = 0.02
+    assert cluster.run(60) is None
+
+    cluster.links = with_gain(after)
+    assert cluster.run(30) == (15, 2)
+
+
 def test_a_gain_that_overloaded_clients_would_not_notice_causes_no_move() -> None:
     cluster = Cluster(FAR_LEADER)
     cluster.reported = {member: {"client_seconds": 2.0} for member in cluster.members}
