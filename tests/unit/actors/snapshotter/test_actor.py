@@ -46,13 +46,13 @@ FILES = OsFiles()
 class Side:
     """One member's snapshotter. The test plays the actors around it."""
 
-    def __init__(self, base_dir: Path, member_id: int) -> None:
+    def __init__(self, base_dir: Path, member_id: int, **config: Any) -> None:
         base_dir.mkdir()
         self.id = member_id
         self.shm = make_shm(base_dir)
         self.shm.set("raft-node", RaftState.member_id.cell, member_id)
         self.database = Database(base_dir / "member" / "db")
-        self.actor = Snapshotter(context(base_dir, "snapshotter", {}))
+        self.actor = Snapshotter(context(base_dir, "snapshotter", config))
         self.sent: list[tuple[str, Any]] = []
         self.actor.send = self._catch  # type: ignore[method-assign]
 
@@ -217,6 +217,22 @@ def test_wal_growth_without_new_entries_is_checkpointed_too(
         found.append(leader.metric(SnapshotterMetric.CHECKPOINTS))
 
     assert found == [1, 1, 2, 2]
+
+
+@pytest.mark.parametrize(("saves_memory", "checkpoints"), [(False, 5), (True, 17)])
+def test_a_member_with_little_memory_pauses_less_between_checkpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, saves_memory: bool, checkpoints: int
+) -> None:
+    with closing(Side(tmp_path / "a", LEADER, saves_memory=saves_memory)) as side:
+        start = time.monotonic()
+        for step in range(1, 34):
+            now = start + 0.03 * step
+            monkeypatch.setattr(snapshotter_module.env, "monotonic", lambda now=now: now)
+            side.database.put(1)
+            side.actor.committed(Committed(side.database.index, step * COPY_BYTES))
+            side.actor.tick(Tick(now))
+
+        assert side.metric(SnapshotterMetric.CHECKPOINTS) == checkpoints
 
 
 def test_a_replaced_database_is_kept_while_a_snapshot_is_made_of_it(sides: dict[int, Side]) -> None:
