@@ -141,11 +141,9 @@ SUITES: Final = (
         "Heavy load and maintenance fail no request",
         "space/test_cost.py space/test_managed.py member/test_etcdctl.py watch/test_bad_input.py",
     ),
-    Suite(
-        "tools",
-        "Scenarios, the plugin, the debugger and the test kit work",
-        "scenario plugin debugger isolate",
-    ),
+    Suite("tools", "Scenarios, the debugger and the test kit work", "scenario debugger isolate"),
+    # Its tests limit the time of a whole pytest run, which other suites can slow down twentyfold.
+    Suite("plugin", "The pytest plugin works", "plugin", alone=True, workers=2),
     Suite("observing", "The page, metrics and `troupectl` work", "observe"),
     Suite("benchmarks", "The benchmarks measure what they say", "benchmarks targets"),
     Suite("machinery", "The simulation and the release check find faults", "sim verify"),
