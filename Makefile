@@ -28,8 +28,8 @@ soak:           ## three members under load and faults for MINUTES=90
 sim:            ## CI's seeds of the simulation; or SEEDS=0..500, SEEDS=500.. MINUTES=10, SEED=7 for a trace; SCENARIO=storm
 	$(PYTHON) -m tests.sim $(SCENARIO) $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(MINUTES),--minutes $(MINUTES)) --jobs $(or $(JOBS),2)
 
-mutants:        ## the share of COUNT=300 random mutants that the tests catch; SEED=1, PATHS='actors storage supervisor'
-	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
+mutants:        ## the share of COUNT=300 random mutants that the tests catch; SINCE=main for the changed lines, SEED=1, PATHS='actors storage'
+	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SINCE),--since $(SINCE)) $(if $(JOBS),--jobs $(JOBS)) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
 
 dist:           ## the wheel, source archive, chart and image in dist/, with checksums; BUILDERS= leaves the image out
 	$(PYTHON) deploy/dist.py --helm '$(HELM)' --base-image '$(PYTHON_IMAGE)' --builders $(BUILDERS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import gc
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from importlib import import_module
 from textwrap import indent
@@ -14,7 +14,6 @@ from types import CodeType, FunctionType
 from tests.support import sources
 
 CORE = ("raft", "kv", "policy", "storage/wal", "api/auth")
-WIRING = ("actors", "storage", "supervisor")
 
 
 @dataclass(frozen=True)
@@ -27,6 +26,8 @@ class Function:
     text: str
     """Normalised source: one statement per line, without decorators and docstring."""
     live: FunctionType
+    node: ast.FunctionDef = field(compare=False)
+    """The tree of `text`, with the positions that it has in the file."""
 
     def __str__(self) -> str:
         return f"{self.path} {self.name}"
@@ -34,6 +35,12 @@ class Function:
     def site(self, statement: ast.stmt) -> str:
         """Name a statement of `text` in a way that survives edits around it."""
         return f"{self}: {self.text.splitlines()[statement.lineno - 1].strip()}"
+
+    def line_in_file(self, line: int, column: int) -> int:
+        """Return the file's line for a position in `text`."""
+        pairs = zip(ast.walk(ast.parse(self.text).body[0]), ast.walk(self.node), strict=True)
+        starts = [(a.lineno, a.col_offset, b.lineno) for a, b in pairs if hasattr(a, "lineno")]
+        return max(start for start in starts if start[:2] <= (line, column))[2]
 
     def compile(self, text: str) -> CodeType:
         """Compile a variant of `text`. Assigned to `live.__code__`, it reaches every caller."""
@@ -51,10 +58,10 @@ class Function:
 
 @cache
 def all_functions() -> list[Function]:
-    """Import CORE and WIRING, and return their functions."""
+    """Import the product, and return its functions."""
     modules = {}
-    for relative, path in sources.modules(*CORE, *WIRING).items():
-        if path.name.startswith("_"):
+    for relative, path in sources.modules().items():
+        if path.name == "__main__.py" or relative.startswith("etcdpb/"):
             continue
         module = import_module(sources.module_name(relative))
         if not path.samefile(module.__file__):
@@ -74,7 +81,7 @@ def all_functions() -> list[Function]:
             node.body = node.body[1:] if ast.get_docstring(node) else node.body
             if node.body and ast.unparse(node.body[0]) != "...":
                 function = live[module.__file__, name, line]
-                found.append(Function(relative, name, line, ast.unparse(node), function))
+                found.append(Function(relative, name, line, ast.unparse(node), function, node))
     return found
 
 

@@ -15,8 +15,10 @@ from hashlib import sha256
 import pytest
 from hypothesis import Phase, given, settings, strategies
 
+from tests.mutation import type_check
 from tests.mutation.baseline import Baseline
-from tests.mutation.functions import CORE, WIRING, Function, all_functions
+from tests.mutation.changes import changed_lines
+from tests.mutation.functions import Function, all_functions
 from tests.mutation.judge import Judge
 from tests.mutation.options import parse
 from tests.mutation.sample import Mutant, draw, equivalents
@@ -41,35 +43,55 @@ class Campaign:
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed:
             raise session.Interrupted("errors during collection")
-        options, paths = self._options, tuple(self._options.paths)
-        functions = [one for one in all_functions() if one.path.startswith(paths)]
-        if not functions:
-            raise pytest.UsageError(f"no function in {paths}; choose paths in {CORE + WIRING}")
+        options, lines = self._options, self._lines()
+        if not lines:
+            raise pytest.UsageError("there is no function to mutate; check the paths and --since")
         given(strategies.integers())(lambda _: None)()  # children inherit Hypothesis's slow start
         gc.freeze()
-        baseline = Baseline(session.items, Saved(STATE / "baseline"))
+        baseline = Baseline(session.items, Saved(STATE / "traces"), 60 * options.trace_minutes)
         if not options.job:
             unused = [f"{test.nodeid}\n" for test in session.items if test not in baseline.seconds]
-            unreached = [f"{site}\n" for site in baseline.unreached(functions)]
+            unreached = [f"{site}\n" for site in baseline.unreached(lines)]
             (STATE / "unused.txt").write_text("".join(unused))
             (STATE / "unreached.txt").write_text("".join(unreached))
-            print(f"{len(unused)} tests fail with probes or in the sandbox; see {STATE}/unused.txt")
-            print(f"{len(baseline.seconds)} tests pass, and miss {len(unreached)} statements")
-        self._judge_sample(functions, Judge(baseline, options.seconds, options.process_seconds))
+            print(
+                f"{len(unused)} tests are untraced, or fail in the sandbox; see {STATE}/unused.txt"
+            )
+            print(
+                f"{len(baseline.seconds)} tests miss {len(unreached)} statements; see unreached.txt"
+            )
+        self._judge_sample(lines, Judge(baseline, options.seconds, options.process_seconds))
         return True
 
-    def _judge_sample(self, functions: list[Function], judge: Judge) -> None:
+    def _lines(self) -> dict[Function, set[int]]:
+        """Return the functions to mutate, and their lines."""
+        since, lines = self._options.since, {}
+        changed = changed_lines(since) if since else None
+        for function in all_functions():
+            if function.path.startswith(tuple(self._options.paths)):
+                own = set(range(function.line, function.node.end_lineno + 1))
+                lines[function] = own & changed[function.path] if changed else own
+        return {function: own for function, own in lines.items() if own}
+
+    def _judge_sample(self, lines: dict[Function, set[int]], judge: Judge) -> None:
         options, version = self._options, fingerprint(self._options)
         sample, population = draw(
-            functions, options.operators, options.seed, options.count, Saved(STATE / "operators")
+            lines, options.operators, options.seed, options.count, Saved(STATE / "operators")
         )
         gc.freeze()
         results, equivalent = Saved(STATE / "results"), equivalents()
 
+        settled = {one.name for one in sample if results[one.name] or one.name in equivalent}
+        skipped = settled if options.survivors else set()
+        types = version + "".join(one.name for one in sample)
+        unsettled = [one for one in sample if one.name not in skipped]
+        results.share({types: partial(type_check.rejected, unsettled)})
+
         def verdict(mutant: Mutant) -> str | None:
-            if not (options.survivors and (results[mutant.name] or mutant.name in equivalent)):
-                results[mutant.name] = killer = judge.killer(mutant)
-                print(f"{'caught' if killer else 'missed'} in {mutant.function}", flush=True)
+            if mutant.name not in skipped:
+                killer = "mypy" if mutant.name in results[types] else judge.killer(mutant)
+                results[mutant.name] = killer
+                print(f"{killer or 'nothing'} catches {mutant.name}"[:300], flush=True)
             return results[mutant.name]
 
         results.share({version + one.name: partial(verdict, one) for one in sample})
@@ -86,11 +108,12 @@ class Campaign:
                 print(f"{number:4} {uncaught} {mutant.name}", flush=True)
             elif mutant.name in equivalent:
                 print(f"{number:4} listed as equivalent, but {killer} catches {mutant.name}")
+        by_mypy = sum(killer == "mypy" for _, killer in sample)
         relevant = counts["caught"] + counts["survived"]
         score = counts["caught"] / relevant if relevant else 1
         print(
-            f"Seed {options.seed}, {len(sample)} of {population} mutants: "
-            f"{counts['caught']} caught, {counts['survived']} survived, "
+            f"Seed {options.seed}, {len(sample)} of about {population} mutants: "
+            f"{counts['caught']} caught ({by_mypy} by mypy), {counts['survived']} survived, "
             f"{counts['equivalent']} equivalent. Score: {score:.1%}"
         )
         self.failed = score < options.goal
@@ -99,7 +122,7 @@ class Campaign:
 def fingerprint(options: argparse.Namespace) -> str:
     """Return a hash of everything on which a verdict depends."""
     digest = sha256(repr((options.tests, options.marks, options.survivors)).encode())
-    digest.update(f"{options.seconds} {options.process_seconds}".encode())
+    digest.update(f"{options.seconds} {options.process_seconds} {options.trace_minutes}".encode())
     for directory in sorted([PACKAGE, *(ROOT / name for name in ("tests", *TOP_LEVEL))]):
         for path in sorted(directory.rglob("*")):
             if path.is_file() and path.parent.name not in ("__pycache__", "equivalent"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import takewhile
 
 import pytest
@@ -28,20 +29,20 @@ class Judge:
         while (passed := self._count_passing(tests, mutant)) < len(tests):
             failed, *tests = tests[passed:]
             if failed not in self._passes:
-                self._passes[failed] = bool(self._count_passing([failed], None))
+                original = replace(mutant, text=mutant.function.text)
+                self._passes[failed] = bool(self._count_passing([failed], original))
             # A second failure, alone, rules out an unusual order of tests and a busy moment.
             is_certain = not (passed or forked.starts_processes(failed))
             if self._passes[failed] and (is_certain or not self._count_passing([failed], mutant)):
                 return failed.nodeid
         return None
 
-    def _count_passing(self, tests: Sequence[pytest.Item], mutant: Mutant | None) -> int:
-        with sandbox.rewritten({mutant.function: mutant.text} if mutant else {}):
+    def _count_passing(self, tests: Sequence[pytest.Item], mutant: Mutant) -> int:
+        with sandbox.rewritten({mutant.function: mutant.text}):
             return len(forked.in_child(self._until_failure(tests, mutant)))
 
-    def _until_failure(self, tests: Sequence[pytest.Item], mutant: Mutant | None) -> Iterator[bool]:
-        if mutant:
-            mutant.function.live.__code__ = mutant.function.compile(mutant.text)
+    def _until_failure(self, tests: Sequence[pytest.Item], mutant: Mutant) -> Iterator[bool]:
+        mutant.function.live.__code__ = mutant.function.compile(mutant.text)
         limits = [
             (START_SECONDS if forked.starts_processes(one) else 2) + 4 * self._baseline.seconds[one]
             for one in tests

@@ -7,7 +7,7 @@ instead of three, because its case is not changed.
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -18,10 +18,13 @@ import libcst
 import mutmut
 from mutmut.mutation.mutators import mutation_operators
 
+from tests.mutation import miswiring
 from tests.mutation.functions import Function
 from tests.mutation.saved import Saved
+from tests.support.sources import locate
 
 OPERATORS = sorted({name for _, name, _ in mutation_operators} - {"string.lower", "string.upper"})
+OPERATORS += miswiring.OPERATORS
 
 
 @dataclass(frozen=True)
@@ -32,25 +35,34 @@ class Mutant:
     """The statement that a test must reach to notice this mutant."""
     name: str
     """The function and its first changed line, before and after. It has no line number."""
+    line: int
+    """The line of the file in which the change begins."""
 
 
 def draw(
-    functions: Sequence[Function],
+    lines: Mapping[Function, set[int]],
     operators: Sequence[str],
     seed: int,
     count: int,
     cache: Saved,
 ) -> tuple[list[Mutant], int]:
-    """Return a sample, and the size of the population."""
-    population = []
+    """Return a sample of the mutants in these lines, and an estimate of their number."""
+    candidates = []
     rules = mutmut.__version__ + Path(__file__).read_text()
-    cache.share({rules + one.text: partial(_operators_in, one) for one in functions})
-    for function in functions:
-        numbered = enumerate(cache[rules + function.text])
-        population += [(function, number) for number, name in numbered if name in operators]
+    cache.share({rules + one.text: partial(_operators_in, one) for one in lines})
+    for function in lines:
+        names = cache[rules + function.text] + [name for name, _ in _miswired(function)]
+        candidates += [(function, n) for n, name in enumerate(names) if name in operators]
     # With this order, an edit of one function leaves the rest of the sample as it is.
-    population.sort(key=lambda one: sha256(f"{seed} {one[0]} {one[1]}".encode()).digest())
-    return [_build(function, number) for function, number in population[:count]], len(population)
+    candidates.sort(key=lambda one: sha256(f"{seed} {one[0]} {one[1]}".encode()).digest())
+    sample = []
+    for tried, (function, number) in enumerate(candidates, 1):
+        mutant = _describe(function, _variant(function, number))
+        if mutant.line in lines[function]:
+            sample.append(mutant)
+        if len(sample) == count:
+            return sample, len(candidates) * count // tried
+    return sample, len(sample)
 
 
 def equivalents() -> set[str]:
@@ -74,10 +86,20 @@ def _mutations(node: libcst.CSTNode) -> Iterator[tuple[str, libcst.CSTNode, libc
             yield from _mutations(child)
 
 
-def _build(function: Function, number: int) -> Mutant:
+def _miswired(function: Function) -> list[tuple[str, str]]:
+    return list(miswiring.variants(function.text, locate(function.path).read_text()))
+
+
+def _variant(function: Function, number: int) -> str:
     module = libcst.parse_module(function.text)
-    _, old, new = next(one for n, one in enumerate(_mutations(module.body[0].body)) if n == number)
-    text = module.deep_replace(old, new).code
+    mutations = list(_mutations(module.body[0].body))
+    if number >= len(mutations):
+        return _miswired(function)[number - len(mutations)][1]
+    _, old, new = mutations[number]
+    return module.deep_replace(old, new).code
+
+
+def _describe(function: Function, text: str) -> Mutant:
     before = [line.strip() for line in function.text.splitlines()]
     after = [line.strip() for line in text.splitlines()]
     at, changed = next((n, b) for n, (a, b) in enumerate(zip_longest(before, after)) if a != b)
@@ -89,4 +111,7 @@ def _build(function: Function, number: int) -> Mutant:
         if isinstance(node, ast.stmt) and node.lineno <= at + 1 <= node.end_lineno
     )
     changed = changed if len(after) == len(before) else "(removed)"
-    return Mutant(function, text, function.site(innermost), f"{place}: {before[at]} => {changed}")
+    old, new = (f"{one}\n".encode().split(b"\n")[at] for one in (function.text, text))
+    column = next(n for n, (a, b) in enumerate(zip_longest(old, new)) if a != b)
+    name, line = f"{place}: {before[at]} => {changed}", function.line_in_file(at + 1, column)
+    return Mutant(function, text, function.site(innermost), name, line)

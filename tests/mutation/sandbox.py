@@ -40,8 +40,8 @@ def sandboxed(command: list[str]) -> Iterator[subprocess.Popen]:
             *("--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc"),
             *("--perms", "1777", "--tmpfs", "/tmp", "--unsetenv", "TMPDIR"),
             *("--unsetenv", "XDG_RUNTIME_DIR", "--unsetenv", "PYTHONDONTWRITEBYTECODE"),
-            *("--unsetenv", "PYTHONPYCACHEPREFIX"),
-            *("--bind", copy, ROOT, "--bind", STATE, STATE, "--chdir", ROOT),
+            *("--unsetenv", "PYTHONPYCACHEPREFIX", "--setenv", "TROUPED_TEST_SEED", "1"),
+            *("--bind", copy, ROOT, "--bind", STATE.resolve(), STATE, "--chdir", ROOT),
             *("--ro-bind", sys.prefix, sys.prefix, "--ro-bind-try", ROOT / ".git", ROOT / ".git"),
         ]
         with subprocess.Popen(["bwrap", *confinement, *command], stdin=subprocess.DEVNULL) as job:

@@ -35,13 +35,18 @@ class Saved:
             fcntl.flock(file, fcntl.LOCK_EX | flags)
             yield
 
+    def claim(self, work: Mapping[str, Any]) -> Iterator[Any]:
+        """Yield each value under its key's lock: first those that are free, and then all."""
+        for flags in (fcntl.LOCK_NB, 0):
+            for key, value in work.items():
+                with suppress(BlockingIOError), self.locked(key, flags):
+                    yield value
+
     def share(self, work: Mapping[str, Callable[[], Any]]) -> None:
         """Compute the missing values that no other job is working on, and wait for the rest."""
-        for flags in (fcntl.LOCK_NB, 0):
-            for key, compute in work.items():
-                with suppress(BlockingIOError), self.locked(key, flags):
-                    if key not in self:
-                        self[key] = compute()
+        for key in self.claim({key: key for key in work}):
+            if key not in self:
+                self[key] = work[key]()
 
     def _path(self, key: str) -> Path:
         return self._directory / sha256(key.encode()).hexdigest()
