@@ -251,6 +251,8 @@ class Maintenance:
             return
         self._pending_vacuum = None
         outcome = self._truncate_file() if request.shorten else self._move_pages()
+        if not request.shorten and outcome not in (Vacuuming.GOES_ON, Vacuuming.WAITS):
+            self.rewriting.failures = 0  # the defragmentation is ending
         self._actor.send("compactor", Vacuumed(int(outcome)))
 
     def _move_pages(self) -> Vacuuming:

@@ -25,8 +25,6 @@ from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
 
 PAUSE_SECONDS_MAX: Final = 0.005
 """The pause after a slice is as long as the slice, up to this limit."""
-RETRY_SECONDS: Final = 600.0
-"""After a failed rewrite, defragmentation works in place for this long."""
 
 
 class Rewriting:
@@ -44,7 +42,9 @@ class Rewriting:
         self._size_bits = 0
         self._began = 0.0
         self._next_slice = 0.0
-        self._retry_at = 0.0
+        self._defragments = False
+        self.failures = 0
+        """Of this defragmentation. After one it tries a plain rewrite, and after two, none."""
 
     def attach(self, store: SqliteStore) -> None:
         """Work on this database from now on, and abandon any rewrite of the previous one."""
@@ -63,23 +63,20 @@ class Rewriting:
 
     def start_if_useful(self, *, defragments: bool) -> bool:
         """Start a rewrite if it is worth its cost; return whether one has started."""
-        now = env.monotonic()
-        if now < self._retry_at:
+        if defragments and self.failures > 1:
             return False
+        self._defragments, plain = defragments, defragments and self.failures > 0
+        files, quota = default_files(), self._actor.context.config.quota_backend_bytes
         try:
             self._rewrite = begin_rewrite(
-                self._directory,
-                self._store,
-                default_files(),
-                defragments=defragments,
-                quota_bytes=self._actor.context.config.quota_backend_bytes,
+                self._directory, self._store, files, quota, defragments=defragments, plain=plain
             )
         except FAILURES as error:
             self._failed(error)
         if self._rewrite is not None:
-            self.running, self._began = True, now
+            self.running, self._began = True, env.monotonic()
             self._actor.log.info("rewriting the database", page_bytes=self._rewrite.page_bytes)
-            self._actor.actor_inbox.wake_at(now)
+            self._actor.actor_inbox.wake_at(self._began)
         return self.running
 
     def step(self) -> None:
@@ -107,10 +104,9 @@ class Rewriting:
         self._end()
         if is_damage(error):
             raise error
-        self._retry_at = env.monotonic() + RETRY_SECONDS
-        self._actor.log.warning(
-            "failed to rewrite the database", error=f"{type(error).__name__}: {error}"
-        )
+        self.failures += self._defragments
+        reason = f"{type(error).__name__}: {error}"
+        self._actor.log.warning("failed to rewrite the database", error=reason)
 
     def _end(self) -> None:
         rewrite, self._rewrite, self.running = self._rewrite, None, False

@@ -6,8 +6,8 @@ data in use. The steps are:
 1. Copy the leases and v2 nodes (changing_rows.py), and the key table in key order.
 2. Copy the history in order, including the rows appended since step 1 began. Each of those rows
    also updates the copy of the key table.
-3. In the slice that reaches the end of the history, copy the small tables, sync the file, and
-   name it in CURRENT. Readers then switch to it as they do after a snapshot.
+3. In the slice that reaches the end of the history, copy the small tables, check the file's size,
+   sync it, and name it in CURRENT. Readers then switch to it as they do after a snapshot.
 
 Rules:
 
@@ -56,10 +56,8 @@ Position = TypeVar("Position", bytes, int)
 FREE_BYTES_MIN: Final = 16 << 20
 FREE_PART_MIN: Final = 32
 """Free space below FREE_BYTES_MIN, or below one part in this many, is vacuumed in place."""
-CHECKSUM_ROW_BYTES: Final = 18
-ROW_BYTES_MIN: Final = 20
-"""What a row of the history takes beside its key and value."""
 QUOTA_SHARE: Final = 0.9
+"""A copy may be larger than the data in use only if it stays within this share of the quota."""
 FAILURES: Final = (*DISK_ERRORS, apsw.CantOpenError, apsw.CorruptError, DatabaseError, OSError)
 SLICE_SECONDS: Final = 0.005
 CHUNK_ROWS: Final = 256
@@ -97,16 +95,18 @@ _SCHEMA: Final = (
 )
 
 
+class CopyTooLargeError(DatabaseError):
+    """The finished copy would leave too little of the quota."""
+
+
 def begin_rewrite(
-    directory: Path, store: SqliteStore, files: Files, *, defragments: bool, quota_bytes: int
+    directory: Path, store: SqliteStore, files: Files, quota: int, *, defragments: bool, plain: bool
 ) -> Rewrite | None:
     """Begin a rewrite if one is worth its cost and the disk has room. Raises one of FAILURES.
 
     A rewrite is worth its cost if the page size should change, or if the caller `defragments` and
     the free pages are too many to vacuum in place, or the file lacks page or row checksums.
-
-    Row checksums take space, so they are added only if the file does not grow, or stays well below
-    `quota_bytes`. That is -1 for no limit, and 0 if it is unknown.
+    A `plain` one keeps the page size and adds no row checksums. `quota` is as for Rewrite.
     """
     if load_migration(store).is_loading:
         return None
@@ -116,41 +116,39 @@ def begin_rewrite(
     copies = 1 if defragments else 4
     if files.free_bytes(directory) < copies * in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
-    sample = sample_history(store)
-    page_bytes = choose_page_bytes(sample, in_use, store.page_bytes)
-    row_bytes = sum(key + value for key, value, _ in sample) / max(1, len(sample)) + ROW_BYTES_MIN
-    grown = in_use * (1 + CHECKSUM_ROW_BYTES / row_bytes)
-    adds_checksums = quota_bytes < 0 or grown <= max(size, QUOTA_SHARE * quota_bytes)
+    page_bytes = choose_page_bytes([] if plain else sample_history(store), in_use, store.page_bytes)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
     lacks_checksums = store.execute("PRAGMA checksum_verification").get == "0"
-    lacks_checksums |= adds_checksums and lacks_row_checksums(store.execute)
+    lacks_checksums |= not plain and lacks_row_checksums(store.execute)
     if page_bytes == store.page_bytes and not (defragments and (frees_much or lacks_checksums)):
         return None
     applied_index: int = store.execute("SELECT applied_index FROM progress").get
     used = used_indexes(directory, files)  # readers tell database files apart by their index
     for index in range(applied_index, -1, -1):
         if index not in used:
-            return Rewrite(
-                directory / snapshot_name(0, index), store, page_bytes, files, adds_checksums
-            )
+            path = directory / snapshot_name(0, index)
+            return Rewrite(path, store, page_bytes, files, not plain, quota)
     return None
 
 
 class Rewrite:
     """One rewrite of the database. Call `step` until it returns True, and `close` in any case.
 
-    The constructor and `step` raise one of FAILURES if the disk is full or broken. The old file is
-    then still the current database, unless `is_current` says otherwise.
+    The constructor and `step` raise one of FAILURES if the disk is full or broken, or the copy too
+    large. The old file is then still the current database, unless `is_current` says otherwise.
     """
 
     def __init__(
-        self, path: Path, store: SqliteStore, page_bytes: int, files: Files, adds_checksums: bool
+        self, path: Path, store: SqliteStore, page_bytes: int, files: Files, adds: bool, quota: int
     ) -> None:
-        """Create the file `path` for a copy of `store`, which is the current database."""
-        self._directory = directory = path.parent
+        """Create the file `path` for a copy of `store`, which is the current database.
+
+        It `adds` the missing row checksums. `quota` is in bytes: -1 for none, and 0 if unknown.
+        """
+        self._directory = path.parent
         self._store = store
         self._files = files
-        self._adds_checksums = adds_checksums
+        self._adds_checksums, self._quota = adds, quota
         self._path = path
         self.page_bytes = page_bytes
         self._last_key: bytes | None = b""  # None once the key table has been copied
@@ -159,7 +157,7 @@ class Rewrite:
         _, self._source_bytes = store.sizes()
         self._synced_bytes = 0
         self._changing = ChangingRows(store, CHUNK_ROWS, CHUNK_BYTES)
-        self._copy = open_rewrite(self._path, directory / generation(directory), page_bytes)
+        self._copy = open_rewrite(path, path.parent / generation(path.parent), page_bytes)
         try:
             self._descriptor = descriptor_of(self._path)
             for _, _, table, sql in self._missing_schema():
@@ -246,9 +244,7 @@ class Rewrite:
         if has_table(self._store.execute, CHECKSUMS):
             self._copy.execute(_COPY_CHECKSUMS, (self._last_row, last))
         if self._adds_checksums:
-            older: list[Any] = self._copy.execute(
-                _WITHOUT_CHECKSUM, (self._last_row, last)
-            ).fetchall()
+            older: list[Any] = list(self._copy.execute(_WITHOUT_CHECKSUM, (self._last_row, last)))
             write_checksums(self._copy.execute, older)
         if last > self._newest_row_at_start:
             self._copy.execute(_UPDATE_KEYS, (max(self._last_row, self._newest_row_at_start), last))
@@ -279,6 +275,9 @@ class Rewrite:
         if self._adds_checksums and keeps_sums(self._store.execute):
             copy.execute("UPDATE main.progress SET checksums_after = 0")
         copy.execute("COMMIT")
+        size, (_, in_use) = self._size(), self._store.sizes()  # the quota ignores free pages
+        if self._quota >= 0 and size > max(in_use, QUOTA_SHARE * self._quota):
+            raise CopyTooLargeError(f"a copy of {size} bytes needs a higher quota")
         copy.execute("DETACH source")
         copy.pragma("journal_mode", "WAL")
         self._files.sync_directory(self._directory)

@@ -15,7 +15,7 @@ database, because only that process can hold back commits.
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +27,7 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DISK_ERRORS, is_failed_sync
 from trouped.storage.maintenance.failed_sync import note_failed_sync
-from trouped.storage.maintenance.rewrite import begin_rewrite
+from trouped.storage.maintenance.rewrite import CopyTooLargeError, begin_rewrite
 from trouped.storage.maintenance.snapshot_purge import purge
 from trouped.storage.read.reader import Reader
 
@@ -75,18 +75,20 @@ def sizes(directory: Path) -> tuple[int, int]:
     return max(size, (directory / generation(directory)).stat().st_size), in_use
 
 
-def _rewrite_if_useful(directory: Path, quota_bytes: int) -> None:
+def _rewrite_if_useful(directory: Path, quota: int) -> None:
     files = default_files()
     store = SqliteStore(open_writer(directory))
     try:
         applied_index: int = store.execute("SELECT applied_index FROM progress").get
         purge(directory, applied_index, files, own=generation(directory), gradually=False)
-        rewrite = begin_rewrite(directory, store, files, defragments=True, quota_bytes=quota_bytes)
-        if rewrite is None:
-            return
-        with closing(rewrite):
-            while not rewrite.step():
-                pass
+        for plain in (False, True):
+            copy = begin_rewrite(directory, store, files, quota, defragments=True, plain=plain)
+            if copy is None:
+                return
+            with closing(copy), suppress(CopyTooLargeError):  # next: plain, then in place
+                while not copy.step():
+                    pass
+                break
     finally:
         store.abandon()
     purge(directory, applied_index, files, own=generation(directory), gradually=False)

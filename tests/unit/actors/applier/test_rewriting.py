@@ -20,14 +20,14 @@ from trouped.transport.local.mailbox import Flush, Tick
 
 
 @pytest.fixture
-def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request) -> Iterator[Bench]:
     monkeypatch.setattr(rewriting, "PAUSE_SECONDS_MAX", 0.0)
     monkeypatch.setattr(maintenance, "PRUNE_SECONDS", 60.0)  # `compact` asks for only one slice
     monkeypatch.setattr(page_size, "DATABASE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "FREE_BYTES_MIN", 100_000)
     monkeypatch.setattr(rewrite, "SLICE_SECONDS", 0.0)
     monkeypatch.setattr(rewrite, "CHUNK_ROWS", 4)
-    bench = Bench(tmp_path)
+    bench = Bench(tmp_path, quota_backend_bytes=getattr(request, "param", -1))
     bench.apply(opening())
     yield bench
     bench.reader.close()
@@ -92,6 +92,42 @@ def test_a_failed_rewrite_falls_back_to_vacuuming_in_place(
 
     assert replies(bench) in ([Vacuumed(int(Vacuuming.DONE))], [Vacuumed(int(Vacuuming.GOES_ON))])
     assert [path.name for path in bench.actor._directory.glob("db.*[0-9]")] == ["db.0-0"]
+
+
+@pytest.mark.parametrize("bench", [400_000], indirect=True)
+def test_each_defragmentation_follows_a_copy_that_is_too_large_with_a_plain_one(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def misled(sample: list, _: int, current: int) -> int:
+        return 16384 if sample else current
+
+    monkeypatch.setattr(rewrite, "choose_page_bytes", misled)
+    monkeypatch.setattr(rewriting.Rewriting, "start_if_grown", lambda _: None)
+    defragment_sparse_database(bench)
+    idle(bench)
+
+    assert replies(bench) == [Vacuumed(int(Vacuuming.DONE))]
+    assert current(bench) != "db.0-0"
+    assert bench.actor._store.sizes()[0] < 400_000
+
+    bench.actor.vacuum(Vacuum(False))
+    idle(bench)
+
+    assert bench.log.read_text().count("CopyTooLargeError") == 2
+
+
+@pytest.mark.parametrize(
+    ("bench", "page_bytes"), [(400_000, 2048), (4_000_000, 16384)], indirect=["bench"]
+)
+def test_a_misjudged_page_size_does_not_take_a_growing_database_beyond_its_quota(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, page_bytes: int
+) -> None:
+    monkeypatch.setattr(rewrite, "choose_page_bytes", lambda *_: 16384)
+    bench.apply(*(put(n, b"%d" % n, b"x" * 10_000) for n in range(1, 31)))
+    idle(bench)
+
+    assert bench.actor._store.page_bytes == page_bytes
+    assert bench.log.read_text().count("rewriting the database") == 1
 
 
 @pytest.mark.parametrize(("key_bytes", "page_bytes"), [(20, 2048), (1000, 8192)])

@@ -242,7 +242,7 @@ def test_a_replaced_database_is_kept_while_a_snapshot_is_made_of_it(sides: dict[
     leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
     leader.tick()
     with closing(
-        Rewrite(directory / "db.0-1", leader.database.store, 4096, FILES, True)
+        Rewrite(directory / "db.0-1", leader.database.store, 4096, FILES, True, -1)
     ) as rewrite:
         while not rewrite.step():
             pass

@@ -235,7 +235,7 @@ def test_journal_is_bounded_and_its_overflow_is_a_gap(source, monkeypatch):
 
 def test_journal_survives_a_rewrite(source, bucket, tmp_path):
     source.apply(Op.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=9))
-    rewrite = Rewrite(source.directory / "db.0-1", source.store, 4096, OsFiles(), True)
+    rewrite = Rewrite(source.directory / "db.0-1", source.store, 4096, OsFiles(), True, -1)
     while not rewrite.step():
         pass
     rewrite.close()

@@ -69,7 +69,7 @@ def backup(directory: Path) -> None:
 def rewrite(directory: Path) -> None:
     with (
         closing(SqliteDriver(directory)) as driver,
-        closing(Rewrite(directory / "db.0-1", driver.store, 2048, FILES, True)) as copy,
+        closing(Rewrite(directory / "db.0-1", driver.store, 2048, FILES, True, -1)) as copy,
     ):
         while not copy.step():
             pass

@@ -19,19 +19,23 @@ from tests.support.storage.compaction import prune_all
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.storage.power import Disk
 from tests.support.storage.recording import JOURNAL_NAME, read_journal, recording
+from trouped.daemon.log_sink import LogSink
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, PutRequest
 from trouped.kv.migration.state import MigrationState, Phase, encode_state
 from trouped.kv.store import Lease
 from trouped.kv.v2.node import Node
 from trouped.storage.db import page_size
-from trouped.storage.db.database import generation, open_or_create, open_reader
+from trouped.storage.db.database import generation, open_reader, open_writer
+from trouped.storage.db.row_checksums import lacks_row_checksums
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import FAULT_VARIABLE, OsFiles
 from trouped.storage.maintenance import rewrite
 from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
-from trouped.storage.maintenance.vacuum import vacuum_all
+from trouped.storage.maintenance.vacuum import sizes, vacuum_all
+from trouped.supervisor.startup.defrag import defragment_at_start
 
 FILES = OsFiles()
+PADDING = "CREATE TABLE padding AS SELECT zeroblob(100000);"
 PURGE = """
 import sys
 from pathlib import Path
@@ -66,7 +70,7 @@ def driver(tmp_path: Path) -> Iterator[Filled]:
 
 
 def begin(driver: Filled) -> Rewrite:
-    begun = begin_rewrite(driver.directory, driver.store, FILES, defragments=True, quota_bytes=-1)
+    begun = attempt(driver)
     assert begun is not None
     return begun
 
@@ -118,20 +122,59 @@ def test_a_rewrite_ends_although_more_is_written_than_a_slice_copies(driver: Fil
     pytest.fail("the rewrite has not caught up")
 
 
-def attempt(driver: Filled, *, defragments: bool = True, quota_bytes: int = -1) -> Rewrite | None:
-    options = {"defragments": defragments, "quota_bytes": quota_bytes}
-    return begin_rewrite(driver.directory, driver.store, FILES, **options)
+def attempt(driver: Filled, *, defragments: bool = True) -> Rewrite | None:
+    store = driver.store
+    return begin_rewrite(driver.directory, store, FILES, -1, defragments=defragments, plain=False)
 
 
-def test_row_checksums_are_added_only_well_below_the_quota(tmp_path: Path) -> None:
-    old = SimpleNamespace(directory=tmp_path, store=SqliteStore(open_or_create(tmp_path)))
-    with closing(old.store):
-        old.store.execute("INSERT INTO history VALUES (1, x'00', 0, 1, 1, 0, x'00')")
-        old.store.execute("UPDATE progress SET checksums_after = 1, applied_index = 5")
-        size, _ = old.store.sizes()
+def without_row_checksums(folder: Path) -> Path:
+    """Write small rows and free pages, as release 0.5 leaves them; return the directory."""
+    with closing(filled(folder)) as driver:
+        driver.put(*(f"{number:04}" for number in range(3000)), value=b"x")
+        driver.put("freed", value=b"x" * 300_000)
+        driver.put("freed")
+        driver.compact(driver.machine.revision)
+        prune_all(driver, 10_000)
+        driver.store.execute("DELETE FROM history_checksums")
+        driver.store.execute("UPDATE progress SET checksums_after = (SELECT max(id) FROM history)")
+    return folder / "db"
 
-        assert attempt(old, quota_bytes=size * 6 // 5) is attempt(old, quota_bytes=0) is None
-        attempt(old, quota_bytes=3 * size).close()
+
+@pytest.mark.parametrize(
+    ("quota_ratio", "adds"), [(0, False), (0.5, False), (1.1, False), (1.3, False), (2, True)]
+)
+def test_row_checksums_are_added_only_well_below_the_quota(
+    tmp_path: Path, quota_ratio: float, adds: bool
+) -> None:
+    directory = without_row_checksums(tmp_path)
+    _, before = sizes(directory)
+    config = SimpleNamespace(
+        member_dir=tmp_path,
+        bootstrap_defrag_threshold_megabytes=0,
+        quota_backend_bytes=int(quota_ratio * before),
+    )
+
+    defragment_at_start(config, LogSink(level="error", log_format="json", outputs=("stderr",)))
+
+    with closing(SqliteStore(open_writer(directory))) as store:
+        assert lacks_row_checksums(store.execute) != adds
+    assert (sizes(directory)[0] > before) == adds
+    assert databases(directory) == [generation(directory)] != ["db.0-0"]
+
+
+def test_a_copy_that_is_too_large_even_if_plain_is_discarded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    half_emptied(tmp_path).close()
+    directory = tmp_path / "db"
+    before, (_, in_use) = contents(directory / "db.0-0"), sizes(directory)
+    monkeypatch.setattr(rewrite, "ROW_CHECKSUMS", rewrite.ROW_CHECKSUMS + PADDING)
+
+    vacuum_all(directory, in_use)
+
+    assert databases(directory) == ["db.0-0"]
+    assert contents(directory / "db.0-0") == before
+    assert sizes(directory)[0] <= in_use
 
 
 def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -253,7 +296,7 @@ def test_leases_and_v2_nodes_are_copied_in_steps_while_they_change(tmp_path: Pat
     with closing(filled(tmp_path)) as driver:
         store, steps = driver.store, 0
         change(500)
-        with closing(Rewrite(driver.directory / "db.0-1", store, 2048, FILES, True)) as copy:
+        with closing(Rewrite(driver.directory / "db.0-1", store, 2048, FILES, True, -1)) as copy:
             while not copy.step():
                 change(20)
                 steps += 1
