@@ -75,7 +75,6 @@ def options_in(text):
     return found - {"-h", "--help"}
 
 
-@pytest.mark.slow
 def test_flags_of_members_proxies_and_the_demo(released, version):
     text = output(released(version), "--help")
     names = {option.lstrip("-") for option in options_in(text)}

@@ -224,7 +224,6 @@ def test_a_full_member_raises_nospace_and_recovers_after_disarm(
     assert again.ok
 
 
-@pytest.mark.slow
 def test_a_member_that_has_lost_its_data_does_not_vote_again(tmp_path: Path) -> None:
     """Its vote could elect a member that lacks an entry that it had acknowledged earlier."""
     with Cluster(tmp_path, flags=QUICK) as cluster:

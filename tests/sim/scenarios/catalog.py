@@ -44,8 +44,8 @@ LASTING_FAULTS = (
     *("thin_everywhere", "leader_without_entries", "lost_quorum", "stop_behind_a_follower"),
 )
 SCENARIOS = {
-    "general": Listing("general:General", 48, GENERAL_EVENTS),
-    "storm": Listing("consensus:Storm", 24, STORM_EVENTS),
+    "general": Listing("general:General", 64, GENERAL_EVENTS),
+    "storm": Listing("consensus:Storm", 60, STORM_EVENTS),
     "debugging": Listing("debugging:Debugging", 4, ("stepped an actor",)),
     "elections": Listing("consensus:Elections", 4),
     "deposed-leader": Listing("consensus:DeposedLeader", 2),
