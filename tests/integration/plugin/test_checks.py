@@ -49,7 +49,6 @@ def test_injected(shared_member):
 
 
 @pytest.mark.e2e
-@pytest.mark.slow
 def test_unnoticed_failures_fail_their_own_test(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
 
@@ -77,6 +76,16 @@ def test_a_crash_counts_unless_it_is_injected_or_earlier(tmp_path):
     with pytest.raises(AssertionError, match="KeyError"):
         member.check()
     member.crashes.forget()
+    member.check()
+
+
+def test_a_supervisor_may_give_up_only_after_a_fault_that_allows_it(tmp_path):
+    member = Member(tmp_path)
+    member.log_path.write_text("actor ended too often, stopping the member\n")
+    with pytest.raises(AssertionError, match="stopping the member"):
+        member.check()
+
+    member.crashes.allow_exit()
     member.check()
 
 
