@@ -1,0 +1,82 @@
+"""Rules that hold only if a gateway connects its parts correctly, tested in virtual time."""
+
+from __future__ import annotations
+
+import json
+import select
+import socket
+from base64 import b64encode
+from contextlib import ExitStack
+
+import pytest
+
+from trouped.actors.gateway import resources
+from trouped.actors.messages import Propose, ReadIndex
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.http.upload_budget import RESERVED_SECONDS
+
+REQUEST_BYTES_MAX = 400_000
+
+
+@pytest.fixture
+def gateway(isolated_actor, monkeypatch):
+    """A gateway that serves, and has little memory for writes."""
+    monkeypatch.setattr(resources, "request_capacity", lambda *_: REQUEST_BYTES_MAX)
+    started = isolated_actor("gateway-0", virtual_time=True)
+    started.lead()
+    started.call(pb.StatusRequest())
+    return started
+
+
+@pytest.fixture
+def begin_put(gateway):
+    """A function that sends a put on a new connection, or its first `sent_bytes`."""
+
+    def begin(value_bytes: int, sent_bytes: int | None = None) -> socket.socket:
+        body = json.dumps({"key": "YQ==", "value": b64encode(bytes(value_bytes)).decode()})
+        head = f"POST /v3/kv/put HTTP/1.0\r\nHost: localhost\r\nContent-Length: {len(body)}"
+        host, _, port = gateway.endpoint.rpartition(":")
+        client = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
+        client.sendall(f"{head}\r\n\r\n{body[:sent_bytes]}".encode())
+        gateway.advance(0.01)
+        return client
+
+    with ExitStack() as stack:
+        yield begin
+
+
+def test_writes_beyond_the_memory_for_requests_are_refused(begin_put):
+    clients = [begin_put(30_000) for _ in range(60)]  # the raft node commits none of them
+
+    answered, _, _ = select.select(clients, [], [], 0)
+
+    assert clients[0] not in answered
+    assert answered
+    assert all(b"etcdserver: too many requests" in client.recv(1000) for client in answered)
+
+
+def test_a_large_request_waits_while_another_holds_the_upload_budget(gateway, begin_put):
+    gateway.answers(Propose, gateway.store.commit)
+    began = gateway.now
+    begin_put(REQUEST_BYTES_MAX, sent_bytes=100_000)
+
+    gateway.call(pb.PutRequest(key=b"small"))
+    assert gateway.now - began < RESERVED_SECONDS
+    gateway.call(pb.PutRequest(key=b"large", value=bytes(REQUEST_BYTES_MAX)))
+    assert gateway.now - began >= RESERVED_SECONDS
+
+
+@pytest.mark.parametrize("unapplied", [0, 1])
+def test_a_local_read_waits_for_early_commits_until_they_are_applied(gateway, unapplied):
+    """A follower may have acknowledged such a write, even once the leader has committed it too."""
+    index = ApplierState(gateway.shm).applied_index + unapplied
+    gateway.set_metric("raft-node", RaftState.early_index, index)
+    gateway.set_metric("raft-node", RaftState.committed_index, index)
+    asked = []
+    gateway.answers(ReadIndex, asked.append)
+
+    gateway.call(pb.HashKVRequest())
+
+    assert bool(asked) == bool(unapplied)
