@@ -61,7 +61,7 @@ class Gateway(LoopActor):
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
-        self._resources = Resources(self)
+        self._resources = Resources(self, self._end_rest)
         self._status = self._resources.status
         self._listeners = self._resources.listeners
         self._generation = 0  # of the database file that is open
@@ -91,12 +91,9 @@ class Gateway(LoopActor):
         if reader is None:
             self.loop.call_later(self._start_pause(env.monotonic()), self.begin)
             return
-        serving = wire(resources, reader)
-        serve_backlog = partial(self._serve_backlog, serving)
-        serving.local.reads.schedule = lambda: resources.bulk.add(serve_backlog)
+        serving = wire(resources, reader, partial(resources.bulk.add, self._serve_backlog))
         self._timers = Timers(resources, serving)
         self._timers.tick_tokens()
-        self._listeners.report_activity_to(self._end_rest)
         resources.shared.accepted = self.context.incarnation
         self._serving = serving
         serving.session.try_open(env.monotonic())
@@ -210,9 +207,10 @@ class Gateway(LoopActor):
             serving.hub.read_now()
         return pause
 
-    def _serve_backlog(self, serving: Components) -> None:
-        self._refresh(serving)
-        serving.local.reads.serve_backlog()
+    def _serve_backlog(self) -> None:
+        assert self._serving is not None
+        self._refresh(self._serving)
+        self._serving.local.reads.serve_backlog()
         self.schedule_flush()
 
     def _refresh(self, serving: Components) -> None:

@@ -50,22 +50,22 @@ class GatewayBackend:
         self._bulk = resources.bulk
         self._status = resources.status
         self._defragments = resources.defragments
+        schedule, on_large = slice_scheduler(self, reader), resources.free_memory.use
         self.scans = Scans(
-            reader, self.header, slice_scheduler(self, reader), resources.memory, resources.gate
+            reader, self.header, schedule, resources.memory, resources.gate, on_large
         )
         self._deferred = DeferredResponses(
             reader, self.scans, resources.memory, resources.shared, actor.later
         )
-        local.proposals.deliver_deferred = self._deliver_deferred
         raft_log = Path(actor.context.config.wal_dir or resources.directory.with_name("wal"))
-        self.backups = Backups(resources.directory, raft_log, actor.loop, actor.log, resources.gate)
+        self.backups = Backups(
+            resources.directory, raft_log, actor.loop, actor.log, resources.gate, on_large
+        )
         self._hash_took = hash_times(actor.shm, actor.name)
         self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
 
-    def _deliver_deferred(
-        self, op: int, request: bytes, answer: Receiver, result: Deferred
-    ) -> None:
+    def deliver_deferred(self, op: int, request: bytes, answer: Receiver, result: Deferred) -> None:
         """Build a large response. That of a Call is a scan, which passes the gate by itself."""
         start = partial(self._deferred.start, op, request)
         if isinstance(answer, Call) or not self.local.withholds(answer, start, result):

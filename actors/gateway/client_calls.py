@@ -20,14 +20,20 @@ _READS: Final = ("KV/Range", "KV/RangeStream")
 class ClientCalls:
     """Adds up the counters of one gateway's RPCs."""
 
-    def __init__(self, shm: SharedTable, name: str, router: Mapping[bytes, Method]) -> None:
+    def __init__(
+        self,
+        shm: SharedTable,
+        name: str,
+        router: Mapping[bytes, Method],
+        v2_requests: Callable[[], int],
+    ) -> None:
         self._cells = shm.slots[shm.block(name) :]
         self._before = {
             cell: self._cells[cell] for cell in (Cell.CALLS, Cell.RESPONSES, Cell.READS)
         }
         self._buckets = call_counts(shm, name)
         self._methods = {rpc: router[rpc.path] for rpc in RPCS.values() if rpc.path in router}
-        self.v2_requests: Callable[[], int] = int
+        self._v2_requests = v2_requests
         for rpc, method in self._methods.items():
             # Other calls, such as Lock or Defragment, take long by design.
             if rpc.service in ("KV", "Lease") and method.ends:
@@ -41,7 +47,7 @@ class ClientCalls:
         """Update shared memory, and return each RPC's slowest call since the last time."""
         totals = dict(self._before)
         for cell in (Cell.CALLS, Cell.RESPONSES):
-            totals[cell] += self.v2_requests()
+            totals[cell] += self._v2_requests()
         slowest = []
         for rpc, method in self._methods.items():
             if method.received:

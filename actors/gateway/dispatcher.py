@@ -46,6 +46,7 @@ from trouped.kv.errors import (
     Status,
 )
 from trouped.kv.quota import TAKES_SPACE, cost
+from trouped.kv.store import Deferred
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.rpcs import BY_OP, Access
@@ -81,7 +82,13 @@ _AUTH: Final = Op.AUTH  # an enum's members are slow to look up
 class LocalDispatcher:
     """Implements api.backend.Dispatcher, and owns the queues in which requests wait."""
 
-    def __init__(self, resources: Resources, reader: Reader) -> None:
+    def __init__(
+        self,
+        resources: Resources,
+        reader: Reader,
+        schedule_reads: Callable[[], None],
+        deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None],
+    ) -> None:
         actor, status, timeouts = resources.actor, resources.status, resources.timeouts
         timeout = actor.context.config.request_timeout_seconds
         self._actor = actor
@@ -97,6 +104,7 @@ class LocalDispatcher:
             resources.session_id,
             self._send_propose,
             self.deliver,
+            deliver_deferred=deliver_deferred,
             queue_bytes_max=min(QUEUE_BYTES_MAX, resources.request_bytes_max),
             timeout=timeout,
             timed_out=timeouts.of_proposal,
@@ -107,7 +115,17 @@ class LocalDispatcher:
             applier_work_ns=lambda: status.applier.work_ns,
             clock=env.monotonic,
         )
-        self.reads = self._make_reads(timeout)
+        self.reads = Reads(
+            reader,
+            self._send_read_index,
+            timeout,
+            timeouts.of_read,
+            started=env.monotonic(),
+            on_view=self.guard.refresh,
+            gate=self._gate,
+            schedule=schedule_reads,
+            clock=env.monotonic,
+        )
         self.lazy_follower = LazyFollower(
             self.reads,
             actor.later,
@@ -142,18 +160,6 @@ class LocalDispatcher:
         self._log_stalled = False
         with reader.view() as view:
             self.guard.refresh(view)
-
-    def _make_reads(self, timeout: float) -> Reads:
-        return Reads(
-            self.reader,
-            self._send_read_index,
-            timeout,
-            self._timeouts.of_read,
-            started=env.monotonic(),
-            on_view=self.guard.refresh,
-            gate=self._gate,
-            clock=env.monotonic,
-        )
 
     def _make_member_changes(self, timeout: float) -> MemberChanges:
         config = self._actor.context.config

@@ -10,7 +10,8 @@ import asyncio
 import resource
 import socket
 from collections.abc import Callable, Mapping
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from trouped.actors.gateway.balance import Balance
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
@@ -20,6 +21,7 @@ from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
+from trouped.base.log_limit import LogLimit
 from trouped.environment import env
 from trouped.net import containment
 from trouped.net.backlog import Backlog
@@ -33,6 +35,8 @@ from trouped.transport.local.log import Logger
 from trouped.transport.shm.table import Cell, SharedTable
 
 DRAIN_SECONDS: Final = 0.8
+REFUSAL_LOG_SECONDS: Final = 0.2
+REFUSAL_LOG_BURST: Final = 50
 
 
 class Listeners:
@@ -45,6 +49,7 @@ class Listeners:
         metric: Callable[[int, int], None],
         log: Logger,
         backlog: Backlog,
+        on_activity: Callable[[], None],
     ) -> None:
         """`metric(slot, value)` sets this gateway's metric number `slot`, in shared memory."""
         self._context = context
@@ -57,7 +62,8 @@ class Listeners:
         standbys = context.config.standby_gateways
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
         self._balance = Balance(shm, context.name, names)
-        self._on_activity: Callable[[], object] = bool
+        self._on_activity = on_activity  # called when a client connects, sends or disconnects
+        self._refusal_limit = LogLimit(REFUSAL_LOG_SECONDS, REFUSAL_LOG_BURST)
         metrics = shm.block(context.name) + Cell.METRICS
         self._received_before = shm.slots[metrics + GatewayMetric.RECEIVED_BYTES]
         self._sent_before = shm.slots[metrics + GatewayMetric.SENT_BYTES]
@@ -68,6 +74,13 @@ class Listeners:
         self._contained += 1
         self._metric(GatewayMetric.CONTAINED_EXCEPTIONS, self._contained)
 
+    def _log_refusal(self, peer: str, why: str) -> None:
+        if self._refusal_limit.allows(env.monotonic()):
+            fields: dict[str, Any] = {"remote-addr": peer, "error": why}
+            if self._refusal_limit.suppressed:
+                fields["others-before"] = self._refusal_limit.suppressed
+            self._log.warning("rejected connection on client endpoint", **fields)
+
     def begin(
         self,
         loop: asyncio.AbstractEventLoop,
@@ -77,35 +90,41 @@ class Listeners:
         backend: Backend,
         upload_budget: UploadBudget,
         *,
-        holds: bool = False,
+        holds: bool,
     ) -> None:
         """Create the servers. With `holds`, API requests wait until `release`."""
         sockets = self._context.sockets
         limits = Limits.of(self._context.config)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        http_limits = limits.within(descriptors, sixteenths=1)
-        named, routes = endpoints.routes(), HttpRoutes()
         config = self._context.config
-        named.hosts = routes.hosts = frozenset(config.host_whitelist)
-        named.origins = routes.origins = frozenset(config.cors)
-        if not sockets.get("http"):
-            routes = named
-        clients = ClientServer(loop, router, routes, limits.within(descriptors, sixteenths=14))
-        clients.turns.schedule = backend.in_turn
-        clients.holds = holds
-        clients.backlog = self._backlog
-        clients.upload_budget = upload_budget
-        clients.may_accept = self._may_accept
+        empty = partial(
+            HttpRoutes, hosts=frozenset(config.host_whitelist), origins=frozenset(config.cors)
+        )
+        named = endpoints.routes(empty())
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
-        clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
-        clients.identify = backend.guard.identify
+        intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
+        clients = ClientServer(
+            loop,
+            router,
+            empty() if sockets.get("http") else named,
+            limits.within(descriptors, sixteenths=14),
+            on_rejected=self._log_refusal,
+            on_activity=self._on_activity,
+            in_turn=backend.in_turn,
+            may_accept=self._may_accept,
+            intercept=intercept,
+            identify=backend.guard.identify,
+            holds=holds,
+            upload_budget=upload_budget,
+            backlog=self._backlog,
+        )
         self.clients = clients
         """The server of the client URLs."""
         self._json = JsonRoutes(
             loop,
             router,
-            clients.intercept,
-            clients.identify,
+            intercept,
+            backend.guard.identify,
             limits.message_bytes_max,
             config.max_txn_ops,
             lambda: clients.holds,
@@ -116,17 +135,31 @@ class Listeners:
         )
         if config.enable_grpc_gateway:
             self._json.add_to(named)
+
+        def http_server(routes: HttpRoutes, budget: UploadBudget) -> ClientServer:
+            return ClientServer(
+                loop,
+                {},
+                routes,
+                limits.within(descriptors, sixteenths=1),
+                on_rejected=self._log_refusal,
+                on_activity=self._on_activity,
+                in_turn=loop.call_soon,
+                may_accept=self._may_accept_http,
+                intercept=None,
+                identify=None,
+                holds=False,
+                upload_budget=budget,
+                backlog=self._backlog,
+            )
+
+        metrics = endpoints.routes(HttpRoutes(), for_metrics=True)
         self._http_servers = {
-            "http": ClientServer(loop, {}, named, http_limits),
-            "metrics": ClientServer(loop, {}, endpoints.routes(for_metrics=True), http_limits),
+            "http": http_server(named, upload_budget),
+            # The metrics port may need no certificate, so its uploads must not delay the clients'
+            # writes. It receives one large request at a time.
+            "metrics": http_server(metrics, UploadBudget(0, lambda: False)),
         }
-        self._http_servers["http"].upload_budget = upload_budget
-        # The metrics port may need no certificate, so its uploads must not delay the clients'
-        # writes. It receives one large request at a time.
-        self._http_servers["metrics"].upload_budget = UploadBudget(0)
-        for server in self._http_servers.values():
-            server.backlog = self._backlog
-            server.may_accept = self._may_accept_http
         self._balance.tick(env.monotonic())
 
     def listen(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -139,20 +172,12 @@ class Listeners:
         if any(mode != "plaintext" for modes in speaks.values() for mode in modes):
             from trouped.actors.gateway.client_tls import tls_protocols
 
-            protocols |= tls_protocols(
-                loop, config, self._log, (clients, *self._http_servers.values())
-            )
+            protocols |= tls_protocols(loop, config, self._log)
         for purpose, server in ({"client": clients} | self._http_servers).items():
             opened = sockets.get(purpose, ())
             modes = speaks.get(purpose) or ["plaintext"] * len(opened)
             for descriptor, mode in zip(opened, modes, strict=True):
                 server.listen(socket.socket(fileno=descriptor), protocols[mode])
-
-    def report_activity_to(self, callback: Callable[[], None]) -> None:
-        """Have `callback` called whenever a client connects, sends something or disconnects."""
-        self._on_activity = callback
-        for server in (self.clients, *self._http_servers.values()):
-            server.on_activity = callback
 
     def _may_accept(self, connections: int) -> bool:
         self._client_waits()

@@ -6,6 +6,8 @@ Everything that needs the database is built later, by wiring.py.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.bulk_steps import BulkSteps
 from trouped.actors.gateway.egress_gate import EgressGate
@@ -15,6 +17,7 @@ from trouped.actors.gateway.other_gateway import OtherGateway
 from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.actors.gateway.timeouts import Timeouts
+from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.gateway_state import GatewayStateWriter
@@ -29,7 +32,7 @@ from trouped.transport.local.cgroup import usable_memory_bytes
 class Resources:
     """The gateway's identity, its views of shared memory, and the parts that need no database."""
 
-    def __init__(self, actor: LoopActor) -> None:
+    def __init__(self, actor: LoopActor, on_activity: Callable[[], None]) -> None:
         context, shm, name = actor.context, actor.shm, actor.name
         config = context.config
         self.actor = actor
@@ -62,7 +65,10 @@ class Resources:
         )
         self.request_bytes_max = request_capacity(usable_memory_bytes(), config)
         self.bulk = BulkSteps(actor.loop)
-        self.listeners = Listeners(context, shm, actor.metric, actor.log, self.memory.backlog)
+        self.listeners = Listeners(
+            context, shm, actor.metric, actor.log, self.memory.backlog, on_activity
+        )
+        self.free_memory = FreeMemory()
         self.shared.unread_revision = 0
         self.readiness = Readiness(shm, actor.later, config.request_timeout_seconds)
         self.shared.ready = 0

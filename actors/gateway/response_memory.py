@@ -60,8 +60,7 @@ class ResponseMemory:
         self.capacity = 0
         self.is_full = self.is_nearly_overflowing = False
         self.empty_caches: Callable[[], None] = lambda: None
-        self.backlog = Backlog()
-        self.backlog.check = self.measure
+        self.backlog = Backlog(self.measure)
         self.lists = ListQueue(self, own, others)
         self._resize(env.monotonic())
 

@@ -18,7 +18,6 @@ from trouped.actors.gateway.admin.token_upkeep import TOKEN_LATENESS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.wiring import Components
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.loop_actor import TIMER_SECONDS
 from trouped.environment import env
 from trouped.kv.errors import MIGRATION_NO_FLAG, EtcdError
@@ -39,9 +38,7 @@ class Timers:
         self._resources = resources
         self._components = components
         self._next_sizes = self._postponed_until = 0.0
-        self._memory = FreeMemory()
-        components.backend.scans.responded_large = self._memory.use
-        components.backend.backups.uses_large_buffers = self._memory.use
+        self._memory = resources.free_memory
 
     def tick(self, now: float) -> None:
         """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""

@@ -51,6 +51,7 @@ class GatewayVitals:
         status: SharedMemberStatus,
         methods: Mapping[bytes, Method],
         watches: WatchServices,
+        errors: ClientErrors,
         hot: HotSampler,
         listeners: Listeners,
         proposals: Proposals,
@@ -63,8 +64,7 @@ class GatewayVitals:
         self._methods = {path: method for path, method in methods.items() if method.is_unary}
         self._hub, self._watch = watches.hub, watches.watch
         self._hot = hot
-        self._errors = ClientErrors(hot.client_of)
-        self._watch.on_lost = self._errors.add
+        self._errors = errors
         for method in methods.values():
             method.on_error = self._errors.add
         self._listeners = listeners

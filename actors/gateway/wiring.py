@@ -15,6 +15,7 @@ from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.client_calls import ClientCalls
+from trouped.actors.gateway.client_errors import ClientErrors
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
@@ -58,8 +59,11 @@ if TYPE_CHECKING:
     from trouped.actors.gateway.audit.wiring import Audit
     from trouped.actors.gateway.faults.injector import ClientFaults
     from trouped.actors.gateway.http.debug_actors import DebugRoutes
+    from trouped.actors.gateway.kv.write_queue import Receiver
     from trouped.actors.gateway.migration.dispatcher import MigrationDispatcher
+    from trouped.actors.gateway.v2.routes import V2Routes
     from trouped.actors.metrics.collector import MemberCollector
+    from trouped.kv.store import Deferred
 
 
 @dataclass(slots=True)
@@ -80,9 +84,7 @@ class Components:
     hot: HotSampler
     vitals: GatewayVitals
     client_faults: ClientFaults | None
-    refresh_metrics: Callable[[], None]
     request_times: RequestTimes
-    """Updates the metrics for database size and request latency, which may lag by a second."""
 
 
 def open_database(resources: Resources) -> Reader | None:
@@ -101,38 +103,50 @@ def open_database(resources: Resources) -> Reader | None:
     return None
 
 
-def wire(resources: Resources, reader: Reader) -> Components:
-    """Build all components on top of an open database, and start to accept connections."""
+def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None]) -> Components:
+    """Build all components on top of an open database, and start to accept connections.
+
+    Connections are required arguments, so that the type checker finds a missing one. Where two
+    components need each other, the earlier one gets a function that looks the later one up.
+    """
+
+    def deliver_deferred(op: int, request: bytes, answer: Receiver, result: Deferred) -> None:
+        backend.deliver_deferred(op, request, answer, result)
+
+    def subscribe_soon() -> None:
+        actor.loop.call_soon(subscription.subscribe_if_needed)
+
     actor, status = resources.actor, resources.status
     config = actor.context.config
     reader.keep_scan_connection()
     status.refresh(reader)
-    local = LocalDispatcher(resources, reader)
+    local = LocalDispatcher(resources, reader, schedule_reads, deliver_deferred)
     migration = _migration(resources, local)
     backend = GatewayBackend(resources, local, migration or local)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
-    watches = WatchServices(resources, backend)
-    audit = _audit(resources, reader, watches)
+    audit = _audit(resources, reader)
+    hot = HotSampler(resources.guard, actor.loop)
+    errors = ClientErrors(hot.client_of)
+    on_denied = audit.calls.watch_denied if audit else lambda *_: None
+    watches = WatchServices(resources, backend, subscribe_soon, on_denied, errors.add)
     startup = Startup(resources, backend, passwords, audit.root_created if audit else None)
     is_published = startup.publisher.is_known()
-    hot = HotSampler(resources.guard, actor.loop)
     faults = _client_faults(resources, backend, watches)
     services = _services(config, backend, startup.health, passwords, watches)
     router = _router(services, backend, migration, faults, hot, audit)
     counted = {rpc.path: router[rpc.path] for rpc in RPCS.values() if rpc.service in services}
-    extensive = config.metrics == EXTENSIVE
     times = RequestTimes(
-        actor.shm, actor.name, counted, lambda: local.proposals.txns, extensive=extensive
+        actor.shm,
+        actor.name,
+        counted,
+        lambda: local.proposals.txns,
+        resources.slow_requests.take_answered,
+        backend.scans.take_durations,
+        extensive=config.metrics == EXTENSIVE,
     )
-    resources.slow_requests.answered = times.answered
-    backend.scans.took = times.scanned
 
-    def refresh_metrics() -> None:
-        status.refresh(reader)
-        times.count()
-
-    subscription = CommitSubscription(resources.shared, status, local.reads, watches.hub)
-    watches.hub.on_first_watcher = partial(actor.loop.call_soon, subscription.subscribe_if_needed)
+    v2 = _v2(resources, backend, subscribe_soon) if config.enable_v2 else None
+    subscription = CommitSubscription(resources.shared, status, local.reads, watches.hub, v2)
     components = Components(
         backend=backend,
         local=local,
@@ -143,7 +157,7 @@ def wire(resources: Resources, reader: Reader) -> Components:
         subscription=subscription,
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, counted),
-        calls=ClientCalls(actor.shm, actor.name, counted),
+        calls=ClientCalls(actor.shm, actor.name, counted, int if v2 is None else v2.key_requests),
         traces=TracedCalls(actor, router),
         client_faults=faults,
         hot=hot,
@@ -151,24 +165,19 @@ def wire(resources: Resources, reader: Reader) -> Components:
             status,
             counted,
             watches,
+            errors,
             hot,
             resources.listeners,
             backend.local.proposals,
             env.monotonic(),
         ),
-        refresh_metrics=refresh_metrics,
         request_times=times,
     )
-    endpoints = _http_endpoints(resources, components, passwords)
-    if config.enable_v2:
-        _add_v2(resources, components, endpoints)
-    if audit is not None:
-        audit.observe_http(endpoints)
     resources.listeners.begin(
         actor.loop,
         router,
         HeaderCheck(status),
-        endpoints,
+        _http_endpoints(resources, components, passwords, v2, audit),
         backend,
         UploadBudget(
             resources.request_bytes_max // 4,
@@ -261,12 +270,12 @@ def _client_faults(
     return ClientFaults(resources, backend, watches.watch)
 
 
-def _audit(resources: Resources, reader: Reader, watches: WatchServices) -> Audit | None:
+def _audit(resources: Resources, reader: Reader) -> Audit | None:
     if not resources.actor.context.config.audit_log:
         return None
     from trouped.actors.gateway.audit.wiring import Audit
 
-    return Audit(resources, reader, watches.watch)
+    return Audit(resources, reader)
 
 
 def _token_upkeep(
@@ -282,7 +291,11 @@ def _token_upkeep(
 
 
 def _http_endpoints(
-    resources: Resources, components: Components, passwords: Passwords
+    resources: Resources,
+    components: Components,
+    passwords: Passwords,
+    v2: V2Routes | None,
+    audit: Audit | None,
 ) -> MemberEndpoints:
     """Build the health, metrics and debug endpoints. The last two are imported on first use."""
     actor, backend = resources.actor, components.backend
@@ -312,6 +325,10 @@ def _http_endpoints(
 
         return DebugRoutes(actor.context.run_dir, actor.loop)
 
+    def refresh() -> None:
+        resources.status.refresh(backend.reader)
+        components.request_times.count()
+
     def is_joining() -> bool:
         return resources.status.is_learner and promotes_itself(actor.context)
 
@@ -324,11 +341,13 @@ def _http_endpoints(
         CheckCounts(actor.shm, actor.name),
         debug,
         memory.when_fresh,
-        refresh=components.refresh_metrics,
+        refresh=refresh,
         access=DebugAccess(
             config, resources.guard, passwords, backend.reader, backend.local.read, actor.loop
         ),
         add_key_routes=partial(_add_key_routes, resources),
+        add_v2=None if v2 is None else v2.add_to,
+        observe=audit.requests.observe if audit else None,
     )
 
 
@@ -340,14 +359,15 @@ def _add_key_routes(resources: Resources, routes: HttpRoutes, on_metrics_url: bo
     keys.add_to(routes, on_metrics_url=on_metrics_url)
 
 
-def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpoints) -> None:
+def _v2(
+    resources: Resources, backend: GatewayBackend, on_first_watch: Callable[[], None]
+) -> V2Routes:
     from trouped.actors.gateway.v2.routes import V2Routes
     from trouped.actors.gateway.v2.stats import V2Stats
 
-    actor, status, backend = resources.actor, resources.status, components.backend
+    actor, status = resources.actor, resources.status
     stats = V2Stats(actor.shm, actor.context.member_name, backend.reader, status)
-    unguarded = actor.context.config.unsafe_v2_without_users
-    routes = V2Routes(
+    return V2Routes(
         backend,
         backend.reader,
         status,
@@ -355,10 +375,6 @@ def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpo
         actor.count,
         resources.memory,
         resources.gate,
-        unguarded=unguarded,
+        unguarded=actor.context.config.unsafe_v2_without_users,
+        on_first_watch=on_first_watch,
     )
-    components.calls.v2_requests = routes.key_requests
-    subscription = components.subscription
-    subscription.v2 = routes
-    routes.watches.on_first_watch = partial(actor.loop.call_soon, subscription.subscribe_if_needed)
-    endpoints.add_more = routes.add_to

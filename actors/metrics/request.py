@@ -13,7 +13,7 @@ not timed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
@@ -99,11 +99,15 @@ class RequestTimes:
         name: str,
         router: Mapping[bytes, Method],
         txns: Callable[[], int],
+        take_answered: Callable[[], list[Answered]],
+        take_scans: Callable[[], dict[bytes, list[float]]],
         *,
         extensive: bool,
     ) -> None:
         """`txns()` returns the number of Txns proposed so far; all other Txns were read-only.
 
+        `take_answered()` and `take_scans()` return the batches that were answered, and the
+        durations of incremental scans, since their last call.
         With `extensive` (--metrics=extensive), every unary method is timed.
         """
         self._txns = txns
@@ -115,22 +119,12 @@ class RequestTimes:
         self._extensive = extensive
         self._before = {path: tuple(method.handled) for path, method in self._methods.items()}
         self._iterations = read(shm, name, Latency.FLUSH)
-        self._answered: list[Answered] = []
-        self._scans: dict[bytes, list[float]] = {}
+        self._take_answered, self._take_scans = take_answered, take_scans
         self._requests, self._ranges, self._handling = gateway_timings(shm, name)
-
-    def answered(self, found: Iterable[Answered]) -> None:
-        """Record recently answered batches."""
-        self._answered += found
-
-    def scanned(self, path: bytes, seconds: float) -> None:
-        """Record the duration of an incremental scan."""
-        self._scans.setdefault(path, []).append(seconds)
 
     def count(self) -> None:
         """Add the newly completed gRPC calls to the histograms. Call this once a second."""
-        answered, self._answered = self._answered, []
-        scans, self._scans = self._scans, {}
+        answered, scans = self._take_answered(), self._take_scans()
         before, self._iterations = self._iterations, read(self._shm, self._name, Latency.FLUSH)
         self._add_to_totals(answered)
         served = turns(self._iterations.since(before))

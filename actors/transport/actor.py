@@ -488,20 +488,25 @@ class Transport(Actor):
                 settings = self._with_tls(settings)
             ledger = Ledger(self.context.run_dir) if config.enable_faults else None
             faults = Faults(ledger, matches_payload)
-            self._peers = Peers(settings, self.actor_inbox, self.log, faults)
-            self._peers.token_key_check = config.token_key_check
-            self._peers.heard_directly = self._raft.heard_seconds
-            self._peers.received_directly = self._raft.received_bytes
             run_dir, data_dir = self.context.run_dir, self.context.data_dir
-            self._peers.origins.read = lambda: read_origin(data_dir)
+            self._peers = Peers(
+                settings,
+                self.actor_inbox,
+                self.log,
+                faults,
+                read_origin=partial(read_origin, data_dir),
+                token_key_check=config.token_key_check,
+                heard_directly=self._raft.heard_seconds,
+                received_directly=self._raft.received_bytes,
+                answer_join=lambda request, key: joins.answer(request, key),
+            )
             serve = DebugService(self.context, self.shm, self.log).serve
             self._debug_relay = DebugRelay(run_dir, self._peers, self.actor_inbox, serve)
             join_info = read_join_info(data_dir) if has_join_info(data_dir) else None
             if join_info is not None:
                 self._peers.expect(join_info.members)
             assert self._reader is not None
-            self._joins = Joins(self, self._peers, self._reader, join_info)
-            self._peers.answer_join = self._joins.answer
+            joins = self._joins = Joins(self, self._peers, self._reader, join_info)
             if config.state_hash_check:
                 propose = partial(self.send, "raft-node")
                 self._state_check = StateCheck(

@@ -62,8 +62,17 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
     loop, log = PollLoop(), SupervisorLogger(sink)
     with peer_settings(config, listeners, log, member, cluster) as settings:
         kept_open = tuple(map(os.dup, settings.descriptors))
-        with closing(Peers(replace(settings, descriptors=kept_open), loop, log)) as peers:
-            peers.origins.read = lambda: read_origin(Path(config.data_dir))
+        peers = Peers(
+            replace(settings, descriptors=kept_open),
+            loop,
+            log,
+            read_origin=lambda: read_origin(Path(config.data_dir)),
+            token_key_check=0,
+            heard_directly=lambda _: 0.0,  # no raft node runs yet
+            received_directly=lambda _: 0,
+            answer_join=None,
+        )
+        with closing(peers):
             _set_members(peers, database)
             urls = {link.member.id: link.member.urls for link in peers.links.values()}
             answers = _request_hashes(peers, loop, own, timeout_seconds)

@@ -19,16 +19,16 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
 from tests.fuzz.state_machine import services
 from tests.fuzz.v2_forms import v2_router
+from tests.support.api.connections import make_server, unlimited_backlog
 from tests.support.api.wire import Clock
 from trouped.actors.gateway.json_routes import VERBS, JsonRoutes
 from trouped.api.json.gateway import PATHS
 from trouped.kv.errors import KEY_NOT_FOUND
-from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.grpc.router import method_of
 from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.server import ClientProtocol, ClientServer
+from trouped.net.server import ClientProtocol
 
 SMALL_LIMITS: Final = Limits(
     message_bytes_max=200,
@@ -148,11 +148,11 @@ class ClientPort:
             bool,
             has_users=bool,
             end_lag=lambda done: False,
-            backlog=Backlog(),
+            backlog=unlimited_backlog(),
             key_browser_cert_auth=False,
         ).add_to(routes)
         loop: Any = self.loop
-        self._server = ClientServer(loop, self._router, routes, limits, self.loop.clock)
+        self._server = make_server(loop, self._router, routes, limits, self.loop.clock)
         self.protocol = ClientProtocol(self._server)
         self.transport: Any = Transport(self.loop, self.protocol)
         self.protocol.connection_made(self.transport)

@@ -75,6 +75,7 @@ class Gateway(Backend):
             self.loop.call_soon,
             self.loop.call_later,
             after_read=lambda: None,
+            on_first_watcher=lambda: None,
             users_changed=self.guard.refresh,
             hold_pruning=lambda revision: setattr(self, "unread_revision", revision),
             memory=response_memory(choices.pick((1 << 40, 1 << 40, 1 << 40, 1 << 14))),

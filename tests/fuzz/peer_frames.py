@@ -22,6 +22,7 @@ from google_crc32c import value as crc32c
 from tests.fuzz.choices import Choices
 from tests.fuzz.structures import ODD_VALUES
 from tests.support.storage.snapshot_bench import CONF, TERM, Database
+from tests.support.transport.peers_parts import make_peers
 from trouped.actors.compactor import hash_messages
 from trouped.actors.lessor import peer_messages as lessors
 from trouped.actors.peering import codec
@@ -36,7 +37,7 @@ from trouped.storage.fs.files import OsFiles
 from trouped.transport.peers import address
 from trouped.transport.peers import frame as wire
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
+from trouped.transport.peers.manager import PeerMember, PeerSettings
 from trouped.transport.peers.membership import query
 from trouped.transport.peers.tcp import connection as direct
 
@@ -131,7 +132,7 @@ def _links(choices: Choices, folder: Path) -> None:
     others, patience = {"name": URLS[:1]}, query.QueryTimeouts(1, 1, 1)
     with (
         without_network(),
-        closing(Peers(settings, inert, inert)) as peers,
+        closing(make_peers(settings, inert, inert)) as peers,
         closing(query.MemberQuery(settings, others, (), patience, inert, inert)) as asking,
     ):
         for counter in choices.repeat(8, least=1):

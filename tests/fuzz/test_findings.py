@@ -17,6 +17,7 @@ from tests.fuzz.client_port import ClientPort
 from tests.fuzz.websocket import HANDSHAKE
 from tests.support.kv.driver import SqliteDriver
 from tests.support.storage.bolt_file import write
+from tests.support.transport.peers_parts import make_peers
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import KeyValue
@@ -43,7 +44,7 @@ from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.transport.peers import frame as wire
-from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
+from trouped.transport.peers.manager import PeerMember, PeerSettings
 from trouped.transport.peers.membership.announce import MemberListRequest
 
 
@@ -241,7 +242,10 @@ def test_longest_retention_never_compacts() -> None:
 def test_inquiry_from_a_member_reaches_no_actor() -> None:
     inert: Any = peer_frames.Inert()
     frame = wire.encode_frame(wire.ASK, (7, 2, 1, 5), 1, [MemberListRequest(()).encode()])
-    with peer_frames.without_network(), closing(Peers(PeerSettings(1, 7), inert, inert)) as peers:
+    with (
+        peer_frames.without_network(),
+        closing(make_peers(PeerSettings(1, 7), inert, inert)) as peers,
+    ):
         peers.set_members([PeerMember(1, "a", ()), PeerMember(2, "b", ())])
 
         peers._accept(frame, "")

@@ -110,6 +110,7 @@ def v2_router(replica: Any) -> V2Routes:
         response_memory(),
         unguarded=False,
         egress_gate=open_gate(),
+        on_first_watch=lambda: None,
     )
 
 

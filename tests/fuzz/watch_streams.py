@@ -182,7 +182,13 @@ def run(choices: Choices, folder: Path) -> None:
         patch.multiple(previous_pairs, BYTES_MAX=bytes_max, READ_BYTES_MAX=bytes_max, READ_ROWS=1),
     ):
         service = WatchService(
-            gateway, gateway.hub, max_request_bytes=0, progress_seconds=0.5, may_create=lambda: True
+            gateway,
+            gateway.hub,
+            max_request_bytes=0,
+            progress_seconds=0.5,
+            may_create=lambda: True,
+            on_denied=lambda *_: None,
+            on_lost=lambda *_: None,
         )
         service.fragment_bytes = 100
         gateway.hub.after_read = service.after_read

@@ -44,6 +44,7 @@ from trouped.environment import env
 from trouped.kv.version import OLDEST_PEER_RELEASE, RELEASE, TOO_OLD, VERSION
 from trouped.policy.link_estimate import LinkEstimate, network_seconds, patience
 from trouped.policy.origin.gate import heeds_announcement, heeds_removal
+from trouped.policy.origin.identity import Origin
 from trouped.transport.local.log import Logger
 from trouped.transport.local.zmq_context import new_context
 from trouped.transport.peers.address import Resolver, split_urls
@@ -109,13 +110,23 @@ class Peers:
     """
 
     def __init__(
-        self, settings: PeerSettings, poll: Poll, log: Logger, faults: Faults | None = None
+        self,
+        settings: PeerSettings,
+        poll: Poll,
+        log: Logger,
+        faults: Faults | None = None,
+        *,
+        read_origin: Callable[[], Origin],
+        token_key_check: int,
+        heard_directly: Callable[[int], float],
+        received_directly: Callable[[int], int],
+        answer_join: Callable[[MemberListRequest, bytes], bytes] | None,
     ) -> None:
         """Start listening on the peer URLs. Raises PeerUrlError or PeerBindError."""
         self.settings = settings
         self.faults = faults or Faults()
         self.links: dict[int, Link] = {}
-        self.origins = OriginCheck(settings.timing.election_seconds)
+        self.origins = OriginCheck(settings.timing.election_seconds, read_origin)
         self.received = Received([], [], [])
         self.lost: list[int] = []
         self.dropped = self.lost_frames = 0
@@ -127,7 +138,7 @@ class Peers:
         """Peers of an older release get no state report."""
         self.state_report = b""
         """The samples of this member's state hash, which pings carry too."""
-        self.token_key_check = 0
+        self.token_key_check = token_key_check
         """The check value of this member's JWT key, or 0. A negative one is confidential."""
         self.membership_status = MembershipStatus.UNKNOWN
         """Whether this member is NEW or has run before (BOOTSTRAPPED), according to its peers.
@@ -136,13 +147,13 @@ class Peers:
         """
         self.is_replaced = False
         """Whether this member has been removed, and the cluster expects another at its address."""
-        self.heard_directly: Callable[[int], float] = lambda _: 0.0
+        self.heard_directly = heard_directly
         """Returns when the raft node last heard from a peer on a direct connection."""
-        self.received_directly: Callable[[int], int] = lambda _: 0
+        self.received_directly = received_directly
         """Returns the bytes that the raft node has received from a peer on direct connections."""
         self.sync_us = 0
         """The duration of the raft node's last sync, which pings report."""
-        self.answer_join: Callable[[MemberListRequest, bytes], bytes] | None = None
+        self.answer_join = answer_join
         """Returns the reply to a JoinRequest, given the sender's CURVE key. Raises ValueError."""
         self._version = pack_version(VERSION)
         self._poll = poll

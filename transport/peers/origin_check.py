@@ -21,9 +21,9 @@ HELD_FRAMES_MAX: Final = 32
 class OriginCheck:
     """Applies the Gate to the frames of one member's links."""
 
-    def __init__(self, election_seconds: float) -> None:
+    def __init__(self, election_seconds: float, read: Callable[[], Origin]) -> None:
         self.gate = Gate(election_seconds)
-        self.read: Callable[[], Origin] = lambda: UNKNOWN
+        self.read = read
         """Returns this member's stored origin."""
         self.has_run = False
         self._own = UNKNOWN

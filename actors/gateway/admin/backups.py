@@ -71,6 +71,7 @@ class Backups:
         loop: asyncio.AbstractEventLoop,
         log: Logger,
         gate: EgressGate,
+        on_large: Callable[[], None],
     ) -> None:
         self._directory = directory
         self._raft_log = raft_log
@@ -81,7 +82,7 @@ class Backups:
         self._waiting: deque[_Order] = deque()
         self._is_polling = False
         self._gate = gate
-        self.uses_large_buffers: Callable[[], None] = lambda: None
+        self._on_large = on_large  # called before large buffers are used
 
     def __len__(self) -> int:
         return len(self._running) + len(self._waiting)
@@ -120,7 +121,7 @@ class Backups:
 
     def _poll(self) -> None:
         self._is_polling = False
-        self.uses_large_buffers()
+        self._on_large()
         self._end_longest_stalled(self._running, ABANDONED_SECONDS)
         for backup in list(self._running):
             backup.check_space()

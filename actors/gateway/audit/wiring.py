@@ -10,11 +10,8 @@ from trouped.actors.gateway.audit.lines import Entry, PrefixFilter, Result
 from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.membership import MembershipAudit
 from trouped.actors.gateway.audit.sender import Sender
-from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.resources import Resources
-from trouped.api.v3.watch import WatchService
 from trouped.kv.cluster import Member
-from trouped.net.http.routes import HttpRoutes
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.run_directory import AUDIT_SOCKET
 
@@ -22,15 +19,14 @@ from trouped.transport.local.run_directory import AUDIT_SOCKET
 class Audit:
     """The audit log of one gateway. `calls` belongs in the chain of interceptors."""
 
-    def __init__(self, resources: Resources, reader: Reader, watch: WatchService) -> None:
+    def __init__(self, resources: Resources, reader: Reader) -> None:
         actor, guard = resources.actor, resources.guard
         config, path = actor.context.config, actor.context.run_dir / AUDIT_SOCKET
         sender = Sender(path, actor.shm, actor.name, actor.log, actor.loop.call_later)
         log = AuditLog(PrefixFilter(config.audit_log_prefix), sender.send, actor.loop.call_soon)
         self._log = log
-        self._requests = RequestAudit(log, guard)
+        self.requests = RequestAudit(log, guard)
         self.calls = CallAudit(log, guard, by_certificate=config.client_cert_auth)
-        watch.on_denied = self.calls.watch_denied
 
         def members() -> Sequence[Member]:
             with reader.view() as view:
@@ -42,13 +38,3 @@ class Audit:
     def root_created(self) -> None:
         """Record what --initial-root-password-file has done, for which no client has asked."""
         self._log.record(Entry("", "", "raft", "InitialRootCreated", Result.OK))
-
-    def observe_http(self, endpoints: MemberEndpoints) -> None:
-        """Record HTTP requests too. Call this once all other routes are in place."""
-        add_routes = endpoints.add_more
-
-        def observe_and_add(routes: HttpRoutes) -> None:
-            routes.observe = self._requests.observe
-            add_routes(routes)
-
-        endpoints.add_more = observe_and_add

@@ -62,6 +62,8 @@ class MemberEndpoints:
         refresh: Callable[[], None],
         access: DebugAccess,
         add_key_routes: Callable[[HttpRoutes, bool], None],
+        add_v2: Callable[[HttpRoutes], None] | None,
+        observe: Callable[[Request], None] | None,
     ) -> None:
         """Take the callbacks that the HTTP endpoints need.
 
@@ -70,11 +72,11 @@ class MemberEndpoints:
         slow measurements. The factories `collector` (for /metrics) and `debug` (for /debug/) are
         called on first use, because their modules are slow to import and rarely needed. `access`
         checks the credentials of debug requests. `add_key_routes` registers the debug routes that
-        name keys, given whether the URL is a metrics URL.
+        name keys, given whether the URL is a metrics URL. `add_v2` registers the v2 API, and
+        `observe` is the audit log's view of the requests to client URLs.
         """
         self._refresh = refresh
-        self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
-        """Registers further routes on the client URLs, such as the v2 API."""
+        self._add_v2, self._observe = add_v2, observe
         self._add_key_routes = add_key_routes
         self._measure = measure
         self._debug = debug
@@ -87,16 +89,17 @@ class MemberEndpoints:
         self._count = count
         self.checks = checks
 
-    def routes(self, *, for_metrics: bool = False) -> HttpRoutes:
-        """Return the routing table for the client URLs or the metrics URLs.
+    def routes(self, routes: HttpRoutes, *, for_metrics: bool = False) -> HttpRoutes:
+        """Fill and return the routing table for the client URLs or the metrics URLs.
 
         Metrics URLs have no /version. They close the connection after each scrape, so that the next
         scrape reaches a live gateway.
         """
-        routes = HttpRoutes()
         if not for_metrics:
             routes.add("/version", self._version, "GET")
-            self.add_more(routes)
+            routes.observe = self._observe
+            if self._add_v2:
+                self._add_v2(routes)
         routes.add("/health", self._health, "GET")
         routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
         routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)

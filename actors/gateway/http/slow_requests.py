@@ -22,7 +22,6 @@ a tool asks, or every second if tracing is enabled.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
@@ -92,8 +91,7 @@ class SlowRequests:
         self._next_call_capture = 0.0
         self._credit = CREDIT_SECONDS_MAX
         self._credited = 0.0
-        self.answered: Callable[[list[Answered]], None] = lambda found: None
-        """Called each tick with the newly answered requests found in the flight recorder."""
+        self._answered: list[Answered] = []
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._slowest = SlowestRequests(self._view, log)
@@ -108,6 +106,11 @@ class SlowRequests:
         """Whether so many records await `poll` that they may soon be overwritten."""
         return newest_number(self._shm, self._name) - self._seen > RECORDS // 8
 
+    def take_answered(self) -> list[Answered]:
+        """Return the answered batches that `poll` has found since the last call."""
+        answered, self._answered = self._answered, []
+        return answered
+
     def poll(self, now: float) -> list[dict[str, Any]]:
         """Examine the requests answered since the last tick, and return the new slow ones."""
         self._slowest.tick(now)
@@ -119,12 +122,10 @@ class SlowRequests:
         for record in own_records(self._shm, self._name, numbers, _REQUEST_TAGS):
             self._note(record, found)
         self._seen = newest
-        self.answered(
-            [
-                Answered(sent.operations, max(1, sent.items), took, sent.tag == READ_INDEX)
-                for sent, took in found
-            ]
-        )
+        self._answered += [
+            Answered(sent.operations, max(1, sent.items), took, sent.tag == READ_INDEX)
+            for sent, took in found
+        ]
         found.sort(key=lambda one: -one[1])
         self._batches += found[:1]
         slow = [sent for sent, took in found if 0 < self._threshold_ns <= took]

@@ -87,6 +87,7 @@ class Proposals:
         send: Callable[[Propose], bool],
         deliver: Callable[[Receiver, int, bytes], None],
         *,
+        deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None],
         queue_bytes_max: int,
         timeout: float,
         timed_out: Callable[[float], Status],
@@ -100,6 +101,7 @@ class Proposals:
         """`timeout` is in seconds. It is etcd's ReqTimeout: 5 s plus two election timeouts.
 
         - `deliver` and `refuse` pass on the state machine's result or error for a request.
+        - `deliver_deferred(op, request, answer, result)` takes a result that lacks its response.
         - `callers(answers)` returns the authenticated user of each request.
         - `again(op, request, answer)` retries a request that was refused because users or roles
           changed while it was in flight.
@@ -115,8 +117,7 @@ class Proposals:
         """Whether the session has ended permanently. Every request then fails with STOPPED."""
         self.needs_flush = False
         """Whether `flush` has work, because requests are queued."""
-        self.deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None]
-        """Called with (op, request, answer, result) if the result lacks its response."""
+        self._deliver_deferred = deliver_deferred
         self._is_removed = is_removed
         self._send = send
         self._deliver = deliver
@@ -344,7 +345,7 @@ class Proposals:
             elif isinstance(result, list | tuple):
                 after, before = result
                 if type(before) is int:
-                    self.deliver_deferred(op, request, answer, (after, before))
+                    self._deliver_deferred(op, request, answer, (after, before))
 
     def unanswered(self) -> Iterator[tuple[int, int]]:
         """Yield (first id, count) for every batch in flight."""

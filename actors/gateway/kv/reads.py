@@ -80,8 +80,8 @@ class Reads:
     clock: Callable[[], float]
     """Times the slices."""
     gate: EgressGate
-    schedule: Callable[[], None] = field(init=False)
-    """Asks for one call of `serve_backlog`. The actor sets it before it serves."""
+    schedule: Callable[[], None]
+    """Asks for one call of `serve_backlog`."""
     failed: int = 0
     """The number of batches of linearizable reads that have timed out.
 

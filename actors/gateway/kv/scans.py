@@ -14,7 +14,7 @@ jobs from running. A list that waits for memory (list_queue.py) is treated as st
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -113,6 +113,7 @@ class Scans:
         call_soon: Callable[[Callable[[], None]], Any],
         memory: ResponseMemory,
         gate: EgressGate,
+        on_large: Callable[[], None],
     ) -> None:
         self._memory = memory
         self._lists = memory.lists
@@ -130,13 +131,17 @@ class Scans:
         self._view_deadline = 0.0
         self._began: dict[Call, float] = {}
         self._gate = gate
-        self.took: Callable[[bytes, float], None] = lambda path, seconds: None
-        """Called with a call's method path and the seconds from its start to its last slice."""
-        self.responded_large: Callable[[], None] = lambda: None
+        self._took: defaultdict[bytes, list[float]] = defaultdict(list)
+        self._on_large = on_large
         """Called for each unary response of at least LARGE_BYTES."""
 
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
+
+    def take_durations(self) -> dict[bytes, list[float]]:
+        """Return the seconds that the scans since the last call took, by method path."""
+        took, self._took = self._took, defaultdict(list)
+        return took
 
     def _empty_caches(self) -> None:
         self._reader.empty_caches()
@@ -153,7 +158,7 @@ class Scans:
             if body is not None:
                 call.reserve_capacity(len(body))
                 call.reply(self._header(view.revision) + body)
-                self.took(call.path, env.monotonic() - now)
+                self._took[call.path].append(env.monotonic() - now)
                 return
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
         scan.authorize = lambda queries: authorize(View(queries))
@@ -172,11 +177,11 @@ class Scans:
 
     def _start_unary(self, call: Call, scan: Scan | TxnScan, view: View) -> None:
         """Answer a short read from `view` at once, and queue any other. Raises EtcdError."""
-        job = _UnaryJob(scan, self._header, call, self.responded_large)
+        job = _UnaryJob(scan, self._header, call, self._on_large)
         now = env.monotonic()
         if self._may_answer(call, view, now) and view.begin_scan(scan, self._view_deadline):
             job.finish(call)
-            self.took(call.path, env.monotonic() - now)
+            self._took[call.path].append(env.monotonic() - now)
         else:
             self.start(call, job)
             self._lists.stepped(scan)
@@ -195,7 +200,7 @@ class Scans:
 
     def start_write_response(self, call: Call, scan: WriteScan, ended: Callable[[], None]) -> None:
         """Answer a write that has been applied, and then call `ended`. It is never refused."""
-        job = _WriteResponseJob(scan, self._header, call, self.responded_large)
+        job = _WriteResponseJob(scan, self._header, call, self._on_large)
         job.ended = ended
         self.start(call, job)
 
@@ -328,7 +333,7 @@ class Scans:
         if isinstance(job, _WriteResponseJob):
             job.ended()
         elif call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
-            self.took(call.path, env.monotonic() - began)
+            self._took[call.path].append(env.monotonic() - began)
         if call in self._slow:
             connection = self._slow.pop(call)
             self._slow_of[connection] -= 1

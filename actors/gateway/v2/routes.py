@@ -47,6 +47,7 @@ class V2Routes:
         egress_gate: EgressGate,
         *,
         unguarded: bool,
+        on_first_watch: Callable[[], None],
     ) -> None:
         """`count(metric)` increments a GatewayMetric.
 
@@ -59,7 +60,7 @@ class V2Routes:
         self._unguarded = unguarded
         count_watch = partial(count, GatewayMetric.V2_WATCHES)
         self.watches = V2Watches(
-            reader, lambda: status.applier.v2_index, self._is_refused, count_watch
+            reader, lambda: status.applier.v2_index, self._is_refused, count_watch, on_first_watch
         )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
         may_send = partial(egress_gate.allows, Outlet.V2)

@@ -70,14 +70,14 @@ class V2Watches:
         index: Callable[[], int],
         refused: Callable[[], bool],
         asked: Callable[[], None],
+        on_first_watch: Callable[[], None],
     ) -> None:
         """`index()` returns the v2 store's index from shared memory, or 0 if it is unknown.
 
         `refused()` returns whether v2 access is now denied, which ends all watches. `asked()` is
-        called for each new watch.
+        called for each new watch, and `on_first_watch()` if there is no other.
         """
-        self.on_first_watch: Callable[[], object] = lambda: None
-        """Called when a watch starts while there is no other."""
+        self._on_first_watch = on_first_watch
         self._asked = asked
         self._refused = refused
         self._reader = reader
@@ -108,7 +108,7 @@ class V2Watches:
             raise V2Error(V2Code.EVENT_CLEARED, cause)
         if not self._watches:
             self._seen = index
-            self.on_first_watch()
+            self._on_first_watch()
         watch = Watch(request, path, since, parameters)
         if request.writable:  # the burst begins here, since the client cannot yet read the headers
             watch.poll = self._polls

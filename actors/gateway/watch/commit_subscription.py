@@ -9,6 +9,7 @@ learner's gateway is always subscribed, so that it notices the member's promotio
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Protocol
 
 from trouped.actors.gateway.kv.reads import Reads
@@ -26,6 +27,7 @@ class V2Watchers(Protocol):
         """Deliver new events to the watches."""
 
 
+@dataclass(eq=False)
 class CommitSubscription:
     """Subscribes a gateway to notifications of all commits, for as long as it needs them.
 
@@ -33,16 +35,15 @@ class CommitSubscription:
     after each commit.
     """
 
-    def __init__(
-        self, shared: GatewayStateWriter, status: SharedMemberStatus, reads: Reads, hub: WatchHub
-    ) -> None:
-        self._shared = shared
-        self._status = status
-        self._reads = reads
-        self._hub = hub
+    _shared: GatewayStateWriter
+    _status: SharedMemberStatus
+    _reads: Reads
+    _hub: WatchHub
+    v2: V2Watchers | None
+
+    def __post_init__(self) -> None:
         self._is_subscribed = False
-        self.v2: V2Watchers | None = None
-        shared.subscribed = 0
+        self._shared.subscribed = 0
 
     @property
     def _is_needed(self) -> bool:

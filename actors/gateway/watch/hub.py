@@ -93,6 +93,7 @@ class WatchHub:
         call_later: Callable[[float, Callable[[], None]], Any],
         *,
         after_read: Callable[[], None],
+        on_first_watcher: Callable[[], None],
         users_changed: Callable[[EventReader], None],
         hold_pruning: Callable[[int], None],
         memory: ResponseMemory,
@@ -119,7 +120,7 @@ class WatchHub:
         self._announced: list[HistoryRow] = []  # all that news, or empty if it must be read
         self._scheduled = self._is_held = False
         self._auth: int | None = None
-        self.on_first_watcher: Callable[[], object] = lambda: None
+        self._on_first_watcher = on_first_watcher
         self.after_read = after_read
         self.users_changed = users_changed
         self._hold_pruning = hold_pruning
@@ -181,7 +182,7 @@ class WatchHub:
         if not self._all:
             self._live_scan = self._catch_up_scan = None
             self._synced.next = max(revision + 1, self._synced.next)
-            self.on_first_watcher()
+            self._on_first_watcher()
         elif revision > self.revision:
             self._must_read()
         self._wake()

@@ -5,6 +5,7 @@ All three get their events from the gateway's watch hub (hub.py).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from trouped.actors.gateway.resources import Resources
@@ -13,7 +14,7 @@ from trouped.actors.metrics.layout import GatewayMetric
 from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
-from trouped.api.v3.watch import WatchService
+from trouped.api.v3.watch import OnDenied, OnLost, WatchService
 from trouped.policy.egress import Outlet
 from trouped.storage.read.events import EventReader
 from trouped.transport.shm.table import Cell
@@ -22,7 +23,14 @@ from trouped.transport.shm.table import Cell
 class WatchServices:
     """One gateway's Watch, Lock and Election services, and the hub that delivers their events."""
 
-    def __init__(self, resources: Resources, backend: Backend) -> None:
+    def __init__(
+        self,
+        resources: Resources,
+        backend: Backend,
+        on_first_watcher: Callable[[], None],
+        on_denied: OnDenied,
+        on_lost: OnLost,
+    ) -> None:
         actor = resources.actor
         config = actor.context.config
         self._status = resources.status
@@ -35,6 +43,7 @@ class WatchServices:
             resources.bulk.add,
             actor.loop.call_later,
             after_read=self._answer_progress_requests,
+            on_first_watcher=on_first_watcher,
             users_changed=backend.guard.refresh,
             hold_pruning=self._hold_pruning,
             memory=resources.memory,
@@ -45,6 +54,8 @@ class WatchServices:
             max_request_bytes=config.max_request_bytes,
             progress_seconds=config.watch_progress_notify_interval_seconds,
             may_create=partial(resources.gate.allows, Outlet.NEW_WATCH),
+            on_denied=on_denied,
+            on_lost=on_lost,
         )
         hub.hold_events(is_held=not resources.gate.allows(Outlet.EVENTS))
         self.lock = LockService(backend, hub)

@@ -3,7 +3,7 @@
 Each connection bounds its own unsent output, but many connections together can still exhaust a
 small container. Whatever holds unsent output is therefore added to the process's `Backlog`. Small
 responses to clients that read never get here. The backlog's owner decides how much is too much
-(actors/gateway/response_memory.py); without an owner, nothing is limited.
+(actors/gateway/response_memory.py).
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class Backlog:
     `is_overflowing`, and its `check` is called when `size` has grown beyond `check_at`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, check: Callable[[], None]) -> None:
         self.size = 0
         self.is_overflowing = False
         self.check_at = inf
-        self.check: Callable[[], None] = lambda: None
+        self._check = check
         self._holders: dict[Holder, tuple[int, float]] = {}  # the unsent bytes, and since when
         self._waiting: dict[Callable[[], None], None] = {}
 
@@ -46,7 +46,7 @@ class Backlog:
     def add(self, holder: Holder, size: int = 0) -> None:
         """Note that `holder` has unsent output, or is about to get `size` more bytes of it."""
         if self.size > self.check_at:
-            self.check()
+            self._check()
         self.size += size
         if holder not in self._holders:
             self._holders[holder] = 0, inf

@@ -51,7 +51,7 @@ class ReadTurns:
         clock: Callable[[], float],
     ) -> None:
         self._buffer = buffer
-        self.schedule = schedule
+        self._schedule = schedule
         self._clock = clock
         self._waiting = FairQueue(_client)
         self.spent_seconds = 0.0
@@ -65,7 +65,7 @@ class ReadTurns:
             self._consume(reader, nbytes)
             return
         if not queued:
-            self.schedule(self._run_slice)
+            self._schedule(self._run_slice)
         self._waiting.push(id(reader), (reader, bytes(self._buffer[:nbytes])), 1 + nbytes)
         reader.wait_for_turn(waits=True)
 
@@ -77,7 +77,7 @@ class ReadTurns:
             self._consume(reader, len(data))
             reader.wait_for_turn(waits=False)
             if self._waiting and self._clock() >= until:
-                self.schedule(self._run_slice)
+                self._schedule(self._run_slice)
                 break
         self.spent_seconds = 0.0
 

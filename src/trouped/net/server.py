@@ -35,6 +35,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, Protocol, cast
 
 from trouped.environment import env
@@ -475,39 +476,41 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self.transport.abort()
 
 
+@dataclass(eq=False, repr=False)
 class ClientServer:
     """Accepts client connections, flushes their output and runs their timers.
 
     The server keeps counters that may be read at any time: `connections` (open now), the totals
     `accepted`, `rejected` and `accept_failures`, `bytes_received` and `bytes_sent` (gRPC only).
     Each Method has its own counters too. `clock` must be the monotonic clock that deadlines refer
-    to.
-
-    The owner may set these attributes:
-
-    - `on_rejected(peer, reason)` is called for each client that TLS rejects.
-    - `may_accept(connections)` is called before each accept. If it returns False, the client is
-      left to other processes that listen on the same socket, and the server asks again after
-      LEAVE_PAUSE.
-    - `intercept` may reject any call on the connections made after it was set.
-    - While `holds` is True, gRPC clients can connect but get no response; HTTP routes are served.
-    - `upload_budget` decides when large requests are received. Several servers may share one.
-    - `backlog` counts the output that clients have not read. Several servers may share one.
+    to. What connects the server to its owner has no default, so that none can be forgotten.
     """
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        router: Mapping[bytes, Method],
-        http_routes: HttpRoutes,
-        limits: Limits,
-        clock: Callable[[], float] | None = None,
-    ) -> None:
-        self.loop = loop
-        self.router = router
-        self.http_routes = http_routes
-        self.limits = limits
-        self.clock = clock = clock or env.monotonic
+    loop: asyncio.AbstractEventLoop
+    router: Mapping[bytes, Method]
+    http_routes: HttpRoutes
+    limits: Limits
+    clock: Callable[[], float] = field(default_factory=lambda: env.monotonic)
+    _: KW_ONLY
+    on_rejected: Callable[[str, str], None]
+    """Called with the address of each client that TLS rejects, and the reason."""
+    on_activity: Callable[[], object]
+    """Called before a client's input is handled, and when a connection has ended."""
+    in_turn: Callable[[Callable[[], None]], object]
+    """Schedules the handling of input that had to wait (read_turns.py)."""
+    may_accept: Callable[[int], bool]
+    """Called with `connections` before each accept. If it returns False, the client is left to
+    other processes on the same socket, and the server asks again after LEAVE_PAUSE."""
+    intercept: Intercept | None
+    identify: Identify | None
+    holds: bool
+    """While it is True, gRPC clients can connect but get no response; HTTP routes are served."""
+    upload_budget: UploadBudget
+    """Decides when large requests are received. Several servers may share one."""
+    backlog: Backlog
+    """Counts the output that clients have not read. Several servers may share one."""
+
+    def __post_init__(self) -> None:
         self.buffer = memoryview(
             mmap.mmap(-1, RECEIVE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         )
@@ -518,20 +521,11 @@ class ClientServer:
         self.failures = 0
         """The connections that were refused or broken, other than by a client that went away."""
         self.last_failure = ""
-        self.on_rejected: Callable[[str, str], None] | None = None
-        self.on_activity: Callable[[], object] = bool
-        """Called before a client's input is handled, and when a connection has ended."""
-        self.may_accept: Callable[[int], bool] | None = None
-        self.intercept: Intercept | None = None
-        self.identify: Identify | None = None
-        self.upload_budget = UploadBudget()
-        self.backlog = Backlog()
-        self.turns = ReadTurns(self.buffer, loop.call_soon, clock)
+        self.turns = ReadTurns(self.buffer, self.in_turn, self.clock)
         self.sanitizer_state = SanitizerState()
         self.bytes_received = 0
         self.bytes_sent = 0
         self.draining = False
-        self.holds = False
         self.dirty: list[ClientProtocol] = []
         """The clients whose output the next flush writes."""
         self._protocols: dict[ClientProtocol, None] = {}
@@ -591,7 +585,7 @@ class ClientServer:
 
     def _accept(self, sock: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_ITERATION):
-            if self.may_accept is not None and not self.may_accept(self.connections):
+            if not self.may_accept(self.connections):
                 self.pause_accept()
                 self.loop.call_later(LEAVE_PAUSE, self.resume_accept)  # in case no other does
                 return

@@ -15,7 +15,6 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX
 from trouped.actors.messages import Applied, Propose
-from trouped.actors.metrics.request import Answered
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -94,13 +93,13 @@ def test_response_in_a_later_poll_is_matched_to_its_request(trace: RecordWriter)
 
 
 def test_proposal_without_requests_is_not_timed_until_the_next_write(trace: RecordWriter) -> None:
-    monitor, answered = slow(trace, 0.3), list[Answered]()
-    monitor.answered = answered.extend
+    monitor = slow(trace, 0.3)
     trace.sent("gateway-0", "raft-node", Propose, -2000, 0, 8, items=0)
     put(trace)
 
     assert monitor.poll(1.0) == []
-    assert len(answered) == 1
+    assert len(monitor.take_answered()) == 1
+    assert monitor.take_answered() == []
 
 
 def test_retried_request_is_timed_from_its_first_attempt(trace: RecordWriter) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.api.connections import make_http1
 from tests.support.figures import Figure
 from tests.support.observe.fake_member import FakeMember, LogFile
 from tests.support.supervisor.toys import eventually
@@ -28,7 +29,6 @@ from trouped.actors.gateway.http.debug_streams import (
 )
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net import containment
-from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.http2 import Limits
 from trouped.net.http.messages import Response
 from trouped.net.http.routes import HttpRoutes
@@ -337,7 +337,7 @@ def test_a_page_that_fails_is_logged_and_answered(
     ControlServer(tmp_path / "root.ctl", {"events": lambda _: {}}).start()
     loop, routes = asyncio.new_event_loop(), HttpRoutes()
     DebugRoutes(fake.run_dir, loop).add_to(routes)
-    connection = Http1Connection(routes, Limits(), time.monotonic)
+    connection = make_http1(routes, Limits(), time.monotonic)
 
     connection.receive(b"GET /debug/actors/events.json HTTP/1.1\r\nHost: a\r\n\r\n")
     run_until(loop, lambda: connection.dirty)

@@ -22,6 +22,7 @@ def make_proposals(*arguments, **connections) -> Proposals:
         "callers": lambda answers: None,
         "queue_bytes_max": QUEUE_BYTES_MAX,
         "again": None,
+        "deliver_deferred": None,
         "is_removed": lambda: False,
         "applier_work_ns": lambda: 0,
     }
@@ -30,6 +31,4 @@ def make_proposals(*arguments, **connections) -> Proposals:
 
 def make_reads(*arguments, **connections) -> Reads:
     idle = {"started": 0.0, "on_view": lambda view: None, "gate": open_gate()}
-    reads = Reads(*arguments, **_TIMERS | idle | connections)
-    reads.schedule = lambda: None
-    return reads
+    return Reads(*arguments, schedule=lambda: None, **_TIMERS | idle | connections)

@@ -193,11 +193,13 @@ class Bench:
         self.loop = Loop()
         self.hold_pruning: Callable[[int], None] = lambda revision: None
         self.users_changed: Callable[[], None] = lambda: None
+        self.on_first_watcher: Callable[[], None] = lambda: None
         self.hub = WatchHub(
             self.history,  # type: ignore[arg-type]
             self.loop.call_soon,
             self.loop.call_later,
             after_read=lambda: None,
+            on_first_watcher=lambda: self.on_first_watcher(),
             users_changed=lambda reader: self.users_changed(),
             hold_pruning=lambda revision: self.hold_pruning(revision),
             memory=self.memory,

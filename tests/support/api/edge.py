@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 
+from tests.support.api.connections import make_server
 from tests.support.api.wire import Service
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.messages import Response
@@ -23,7 +24,7 @@ def serve(
     """Start a server on a free port."""
     routes = HttpRoutes()
     routes.add("/health", lambda _: Response(200, b"ok"))
-    server = ClientServer(loop, Service().methods, routes, Limits(**limits))  # type: ignore[arg-type]
+    server = make_server(loop, Service().methods, routes, Limits(**limits))  # type: ignore[arg-type]
     listener = socket.create_server(("127.0.0.1", 0), backlog=4096)
     server.listen(listener, speak)
     return server, listener.getsockname()[1]

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from tests.support.api.connections import make_http1, unlimited_backlog
 from tests.support.api.wire import Clock
 from trouped.api.json.gateway import JsonGateway
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Status
-from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Call, Limits, Method
-from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.routes import HttpRoutes
 
 RANGE, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.Watch/Watch"
@@ -67,12 +66,12 @@ class FakeJsonServer:
             soon=self.later.append,
             later=self._call_later,
             identify=lambda fields: None,
-            backlog=Backlog(),
+            backlog=unlimited_backlog(),
         )
         routes = HttpRoutes()
         routes.websockets = ("/v3/",)
         routes.add("/v3/", gateway.handle, "POST", "GET")
-        self.connection = Http1Connection(routes, Limits(), Clock(), peer="client:1")
+        self.connection = make_http1(routes, Limits(), Clock(), peer="client:1")
 
     def _open(self, call: Call) -> Stream:
         self.streams.append(Stream(call))

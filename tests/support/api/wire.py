@@ -8,7 +8,8 @@ from typing import Any
 
 from ngh2 import Configuration, Connection, Role, events
 
-from trouped.net.grpc.connection import Call, GrpcConnection, Limits, Method
+from tests.support.api.connections import make_grpc
+from trouped.net.grpc.connection import Call, Limits, Method
 
 ECHO = b"/test.Echo/Echo"
 LATER = b"/test.Echo/Later"
@@ -117,7 +118,7 @@ class Wire:
     ) -> None:
         self.clock = Clock()
         self.service = Service()
-        self.server = GrpcConnection(
+        self.server = make_grpc(
             self.service.methods if methods is None else methods,
             limits or Limits(),
             self.clock,

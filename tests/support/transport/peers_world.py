@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from tests.support.readable import readable
+from tests.support.transport.peers_parts import make_peers
 from trouped.pytest_trouped.member import free_port
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
@@ -97,7 +98,7 @@ class World:
         run_dir.mkdir(exist_ok=True)
         faults = Faults(Ledger(run_dir))
         log = Logger(self._log_fd, "transport")
-        peers = Peers(PeerSettings(**settings), self.loop, log, faults)
+        peers = make_peers(PeerSettings(**settings), self.loop, log, faults)
         self.peers[number] = peers
         peers.set_members(self.members)
         return peers

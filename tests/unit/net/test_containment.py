@@ -8,6 +8,7 @@ from typing import Any
 import apsw
 import pytest
 
+from tests.support.api.connections import make_http1
 from tests.support.api.wire import ECHO, Clock, Recorder, Wire
 from trouped.actors.gateway.request_errors import is_fatal
 from trouped.kv import errors
@@ -107,7 +108,7 @@ def test_a_deferred_step_may_refuse_its_call(reports: Reports) -> None:
 def get(handler: Any) -> tuple[Http1Connection, bytes]:
     routes = HttpRoutes()
     routes.add("/", handler)
-    connection = Http1Connection(routes, Limits(), Clock())
+    connection = make_http1(routes, Limits(), Clock())
     connection.receive(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     return connection, connection.data_to_send()
 

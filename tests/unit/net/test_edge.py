@@ -123,7 +123,7 @@ def test_a_server_that_may_not_accept_leaves_clients_waiting(
     clients = [socket.create_connection(("127.0.0.1", port)) for _ in range(3)]
     loop.run_until_complete(until(lambda: server.connections == 2))
     held_back = server.accepted
-    server.may_accept = None
+    server.may_accept = lambda connections: True
     server.resume_accept()
     loop.run_until_complete(until(lambda: server.connections == 3))
     for client in clients:

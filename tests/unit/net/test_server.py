@@ -15,13 +15,14 @@ import grpc
 import pytest
 from ngh2 import ErrorCode, Setting
 
+from tests.support.api.connections import make_server
 from tests.support.api.http2 import last_goaway
 from tests.support.api.wire import ECHO, LATER, LIST, STREAM, Service, Wire, http2_frame
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.http.http2 import PREFACE
 from trouped.net.http.messages import Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.server import SEND_BYTES, ClientProtocol, ClientServer
+from trouped.net.server import SEND_BYTES, ClientProtocol
 
 T = TypeVar("T")
 PATIENCE = 10.0
@@ -37,7 +38,7 @@ class Running:
         self.loop.set_exception_handler(lambda _, context: self.failures.append(context))
         routes = HttpRoutes()
         routes.add("/health", lambda _: Response(200, b'{"health":"true"}', "application/json"))
-        self.server = ClientServer(self.loop, self.service.methods, routes, limits or Limits())
+        self.server = make_server(self.loop, self.service.methods, routes, limits or Limits())
         listener = socket.create_server(("127.0.0.1", 0), backlog=128)
         self.port = listener.getsockname()[1]
         self.server.listen(listener)
@@ -163,7 +164,7 @@ def test_a_long_response_is_written_one_part_per_flush() -> None:
     due: list[Callable[[], None]] = []
     written: list[bytes] = []
     loop: Any = SimpleNamespace(call_soon=due.append, call_later=lambda *_: None)
-    protocol: Any = ClientProtocol(ClientServer(loop, {}, HttpRoutes(), Limits()))
+    protocol: Any = ClientProtocol(make_server(loop, {}, HttpRoutes(), Limits()))
     protocol.transport, protocol.connection = SimpleNamespace(write=written.append), wire.server
     wire.server.on_dirty = protocol._on_dirty
 

@@ -98,6 +98,12 @@ class Hub(Protocol):
         """Check for new events without delay, because a client is waiting for a response."""
 
 
+OnDenied = Callable[[Call, tuple[bytes, bytes], Status], None]
+"""Called with the key and range end of a watcher that lacks or loses its permission."""
+OnLost = Callable[[Call, int, str], None]
+"""Called with the code and text of the error for which a watcher is refused or ended."""
+
+
 class WatchService:
     """The Watch method of etcdserverpb.Watch, and the set of its open streams.
 
@@ -113,16 +119,16 @@ class WatchService:
         max_request_bytes: int,
         progress_seconds: float,
         may_create: Callable[[], bool],
+        on_denied: OnDenied,
+        on_lost: OnLost,
     ) -> None:
         self.backend = backend
         self.hub = hub
         self.fragment_bytes = max_request_bytes + OVERHEAD_BYTES
         self.streams: dict[WatchStream, None] = {}
         self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
-        self.on_denied: Callable[[Call, tuple[bytes, bytes], Status], None] = lambda *_: None
-        """Called with the key and range end of a watcher that lacks or loses its permission."""
-        self.on_lost: Callable[[Call, int, str], None] = lambda *_: None
-        """Called with the code and text of the error for which a watcher is refused or ended."""
+        self.on_denied = on_denied
+        self.on_lost = on_lost
         self.may_create = may_create
         """Whether the member trusts its data enough for a new watcher."""
         self.new_stream: Callable[[WatchService, Call], WatchStream] = WatchStream

@@ -135,19 +135,19 @@ class GrpcConnection:
         limits: Limits,
         clock: Callable[[], float],
         *,
-        peer: str = "",
-        on_dirty: Callable[[], None] | None = None,
-        intercept: Intercept | None = None,
-        sanitizer_state: SanitizerState | None = None,
-        certificate_name: str = "",
-        identify: Identify | None = None,
-        http_routes: HttpRoutes | None = None,
-        date: Callable[[], str] | None = None,
-        upload_budget: UploadBudget | None = None,
-        backlog: Backlog | None = None,
-        holder: Holder | None = None,
+        peer: str,
+        on_dirty: Callable[[], None] | None,
+        intercept: Intercept | None,
+        sanitizer_state: SanitizerState,
+        certificate_name: str,
+        identify: Identify | None,
+        http_routes: HttpRoutes | None,
+        date: Callable[[], str] | None,
+        upload_budget: UploadBudget,
+        backlog: Backlog,
+        holder: Holder | None,
     ) -> None:
-        self._backlog = backlog or Backlog()
+        self._backlog = backlog
         self._holder = holder
         self._router = router
         self._identify = identify
@@ -159,10 +159,10 @@ class GrpcConnection:
         self.limits = limits
         self.peer = peer
         self.on_dirty = on_dirty
-        self._sanitizer_state = sanitizer_state or SanitizerState()
+        self._sanitizer_state = sanitizer_state
         now = clock()
         self.http2 = Http2Connection(limits, now, screened=self._sanitizer_state.requests(now))
-        self._uploads = Uploads(self.http2, limits, upload_budget or UploadBudget())
+        self._uploads = Uploads(self.http2, limits, upload_budget)
         self._http_routes = http_routes
         self._date = date
         self._http: HttpStreams | None = None  # created for the first non-gRPC request

@@ -143,13 +143,13 @@ class Http1Connection:
         limits: Limits,
         clock: Callable[[], float],
         *,
-        peer: str = "",
-        on_dirty: Callable[[], None] | None = None,
-        date: Callable[[], str] | None = None,
-        peer_common_name: str = "",
-        upload_budget: UploadBudget | None = None,
+        peer: str,
+        on_dirty: Callable[[], None] | None,
+        date: Callable[[], str] | None,
+        peer_common_name: str,
+        upload_budget: UploadBudget,
     ) -> None:
-        self._budget = upload_budget or UploadBudget()
+        self._budget = upload_budget
         self._is_admitted = False  # whether the budget has let the current body in
         self._retry_at = NEVER  # when a body that waits tries again
         self._routes = routes

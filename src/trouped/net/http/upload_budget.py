@@ -20,7 +20,7 @@ RESERVED_SECONDS: Final = 5.0
 class UploadBudget:
     """The reservations of one server. While `is_congested()` is true, it grants none."""
 
-    def __init__(self, capacity: float = inf, is_congested: Callable[[], bool] = bool) -> None:
+    def __init__(self, capacity: float, is_congested: Callable[[], bool]) -> None:
         self._capacity = capacity
         self._is_congested = is_congested
         self._reserved: dict[Hashable, tuple[int, float]] = {}  # size and expiry, oldest first

@@ -263,8 +263,7 @@ class TlsProtocol(ClientProtocol):
         server = self._server
         server.rejected += 1
         server.note_failure(why)
-        if server.on_rejected is not None:
-            server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
+        server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
         self.transport.close()
         self.wake_at = server.clock() + CLOSE_TIMEOUT  # in case it never reads the alert
         server.schedule(self)

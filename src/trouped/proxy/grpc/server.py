@@ -13,8 +13,9 @@ import re
 import socket
 import ssl
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 import uvloop
@@ -24,6 +25,7 @@ from trouped.daemon.limits import raise_descriptor_limit
 from trouped.daemon.log_sink import LogSink
 from trouped.daemon.sd_notify import READY, notify_init_daemon
 from trouped.etcdpb.rpc_pb2 import Member, MemberListResponse
+from trouped.net.backlog import Backlog
 from trouped.net.client.config import ClientConfig, Endpoint
 from trouped.net.client.upstream import Upstream
 from trouped.net.go_syntax import SECOND, quote
@@ -31,6 +33,7 @@ from trouped.net.grpc.connection import Call, Method
 from trouped.net.grpc.router import Handler, method_of
 from trouped.net.grpc.rpcs import RPCS
 from trouped.net.http.http2 import NEVER, Limits
+from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.listen import bind_urls
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import (
@@ -219,17 +222,14 @@ class GrpcProxy:
         if url is not None and url.is_secure and listening is None:
             text = "KeyFile and CertFile are not presented"
             raise StartError(f"cannot listen on TLS for {url.address}: {text}")
-        server = ClientServer(loop, self._router, self._http_endpoints.routes(), self._limits())
-        server.identify = credentials
-        protocol_factory = (
-            ClientProtocol if listening is None else self._tls_protocol_factory(listening, server)
-        )
+        server = self._server(loop, self._router)
+        protocol_factory = ClientProtocol if listening is None else self._tls_protocols(listening)
         address = self._values["listen-addr"]
         for bound in bind_urls([address_to_bind(address)]):
             server.listen(bound.socket, protocol_factory)
         self._log("info", "listening for gRPC proxy client requests", address=address)
         if url is not None:
-            metrics_server = ClientServer(loop, {}, self._http_endpoints.routes(), self._limits())
+            metrics_server = self._server(loop, {})
             for bound in bind_urls([url]):
                 metrics_server.listen(
                     bound.socket, protocol_factory if url.is_secure else ClientProtocol
@@ -239,6 +239,28 @@ class GrpcProxy:
         if notified := os.environ.get("NOTIFY_SOCKET"):
             notify_init_daemon(notified, READY, self._sink)
         await loop.create_future()  # run forever
+
+    def _server(
+        self, loop: asyncio.AbstractEventLoop, router: Mapping[bytes, Method]
+    ) -> ClientServer:
+        def rejected(peer: str, why: str) -> None:
+            self._log("warn", "rejected connection", error=why, **{"remote-addr": peer})
+
+        return ClientServer(
+            loop,
+            router,
+            self._http_endpoints.routes(),
+            self._limits(),
+            on_rejected=rejected,
+            on_activity=lambda: None,
+            in_turn=loop.call_soon,
+            may_accept=lambda _: True,
+            intercept=None,
+            identify=credentials,
+            holds=False,
+            upload_budget=UploadBudget(inf, lambda: False),  # each connection has its own limits
+            backlog=Backlog(lambda: None),
+        )
 
     def _limits(self) -> Limits:
         values = self._values
@@ -254,13 +276,7 @@ class GrpcProxy:
             keepalive_timeout=timeout,
         )
 
-    def _tls_protocol_factory(
-        self, settings: TlsSettings, server: ClientServer
-    ) -> Callable[[ClientServer], ClientProtocol]:
-        def rejected(peer: str, why: str) -> None:
-            self._log("warn", "rejected connection", error=why, **{"remote-addr": peer})
-
-        server.on_rejected = rejected
+    def _tls_protocols(self, settings: TlsSettings) -> Callable[[ClientServer], ClientProtocol]:
         certificates = Certificates(settings, self._log_reload)
         certificates.reload_if_changed()
         return partial(TlsProtocol, Handshakes(certificates, asyncio.get_running_loop().call_soon))

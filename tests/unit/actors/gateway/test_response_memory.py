@@ -99,7 +99,12 @@ class Member:
         self.memories = memories
         self.scans = [
             Scans(
-                self.driver.reader, HeaderWriter(1, 2), self._due.append, memory, gate=open_gate()
+                self.driver.reader,
+                HeaderWriter(1, 2),
+                self._due.append,
+                memory,
+                open_gate(),
+                lambda: None,
             )
             for memory in memories
         ]

@@ -47,8 +47,16 @@ class Gateway:
         names = (b"Put", b"Range", b"Txn")
         self.router = {KV + name: Method.unary(lambda call, message: None) for name in names}
         self.txns = 0
+        self.answered: list[Answered] = []
+        self.scanned: list[float] = []
         self.times = RequestTimes(
-            self.shm, "gateway-1", self.router, lambda: self.txns, extensive=True
+            self.shm,
+            "gateway-1",
+            self.router,
+            lambda: self.txns,
+            lambda: self.answered,
+            lambda: {KV + b"Range": self.scanned},
+            extensive=True,
         )
 
     def handled(self, name: bytes, code: Code, count: int = 1) -> None:
@@ -57,6 +65,7 @@ class Gateway:
     def scraped(self) -> dict[tuple[str, str], tuple[int, float]]:
         """Return (type, success) -> (count, seconds) as scraped."""
         self.times.count()
+        self.answered, self.scanned = [], []
         calls = [(path.decode(), "unary") for path in sorted(self.router)]
         gateways = ["gateway-0", "gateway-1"]
         family, *_ = request_families(self.shm, gateways, calls, extensive=True)
@@ -80,7 +89,7 @@ def gateway(tmp_path: Path) -> Gateway:
 
 def test_puts_take_as_long_as_their_batches(gateway: Gateway) -> None:
     gateway.handled(b"Put", Code.OK, 4)
-    gateway.times.answered(
+    gateway.answered.extend(
         [
             Answered(int(Operation.PUT), 3, 10 * MILLISECOND),
             Answered(int(Operation.PUT | Operation.TXN), 1, 50 * MILLISECOND),
@@ -113,7 +122,7 @@ def test_early_rejections_are_not_timed_and_failures_are_labelled(gateway: Gatew
 def test_txns_that_only_read_are_a_type_of_their_own(gateway: Gateway) -> None:
     gateway.txns = 3  # one is still in flight
     gateway.handled(b"Txn", Code.OK, 2)
-    gateway.times.answered(
+    gateway.answered.extend(
         [
             Answered(int(Operation.TXN), 1, 10 * MILLISECOND),
             Answered(int(Operation.TXN), 1, MILLISECOND, is_read=True),
@@ -129,7 +138,7 @@ def test_txns_that_only_read_are_a_type_of_their_own(gateway: Gateway) -> None:
 
 def test_incremental_range_reports_its_own_time(gateway: Gateway) -> None:
     gateway.handled(b"Range", Code.OK, 2)
-    gateway.times.scanned(KV + b"Range", 3.0)
+    gateway.scanned.append(3.0)
 
     count, seconds = gateway.scraped()["Range", "true"]
 
@@ -144,7 +153,7 @@ def test_failed_incremental_range_is_not_counted_as_a_success(gateway: Gateway) 
     gateway.handled(b"Range", Code.OUT_OF_RANGE, 2)
     gateway.handled(b"Range", Code.CANCELED)
     for seconds in (3.0, 4.0, 5.0):
-        gateway.times.scanned(KV + b"Range", seconds)
+        gateway.scanned.append(seconds)
 
     gateway.times.count()
 

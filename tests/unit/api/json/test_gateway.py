@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.api.connections import make_http1, unlimited_backlog
 from tests.support.api.json_answers import Exchange, recorded
 from tests.support.api.json_gateway import FakeJsonServer
 from tests.support.api.wire import Clock
@@ -20,10 +21,8 @@ from trouped.api.json.codec import pieces, to_json
 from trouped.api.json.go_errors import reason
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import LEASE_NOT_FOUND, NO_LEADER, Code
-from trouped.net.backlog import Backlog
 from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.routes import HttpRoutes
 
 
@@ -277,12 +276,12 @@ def test_a_request_waits_until_the_member_is_ready() -> None:
         lambda: held[0],
         has_users=bool,
         end_lag=lambda done: False,
-        backlog=Backlog(),
+        backlog=unlimited_backlog(),
         key_browser_cert_auth=False,
     )
     routes = HttpRoutes()
     gateway_routes.add_to(routes)
-    server.connection = Http1Connection(routes, Limits(), Clock())
+    server.connection = make_http1(routes, Limits(), Clock())
 
     early = server.post("/v3/kv/nothing", "{}")
     held[0] = False
@@ -310,12 +309,12 @@ def test_a_common_name_is_rejected_while_auth_is_enabled(
         lambda: False,
         lambda: users,
         end_lag=lambda done: False,
-        backlog=Backlog(),
+        backlog=unlimited_backlog(),
         key_browser_cert_auth=False,
     )
     routes = HttpRoutes()
     gateway_routes.add_to(routes)
-    server.connection = Http1Connection(routes, Limits(), Clock(), peer_common_name=name)
+    server.connection = make_http1(routes, Limits(), Clock(), peer_common_name=name)
 
     answer = server.post("/v3/kv/nothing", "{}")
 

@@ -78,6 +78,8 @@ class Harness:
             max_request_bytes=FRAGMENT_BYTES - 512 * 1024,
             progress_seconds=PROGRESS_SECONDS,
             may_create=lambda: True,
+            on_denied=lambda *_: None,
+            on_lost=lambda *_: None,
         )
         self.bench.hub.after_read = self.service.after_read
         self.bench.hub.users_changed = self.backend.guard.refresh

@@ -7,6 +7,7 @@ import tracemalloc
 
 import pytest
 
+from tests.support.api.connections import make_grpc
 from tests.support.api.wire import ECHO, LATER, LIST, STREAM, Clock, Recorder, Wire, frame
 from trouped.kv.errors import EMPTY_KEY, NO_SPACE, Code, EtcdError
 from trouped.net.grpc.call import status_trailers
@@ -619,6 +620,6 @@ def test_bytes_may_come_one_by_one() -> None:
 
 def test_a_new_connection_needs_no_clock_but_the_one_given() -> None:
     clock = Clock()
-    connection = GrpcConnection({}, Limits(handshake_timeout=5), clock)
+    connection = make_grpc({}, Limits(handshake_timeout=5), clock)
 
     assert connection.wake_at == 1005.0

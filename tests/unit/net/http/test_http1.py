@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.api.connections import make_http1, uncongested_budget
 from tests.support.api.wire import Clock
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes, method_not_allowed
-from trouped.net.http.upload_budget import UploadBudget
 
 
 class Site:
@@ -25,7 +24,7 @@ class Site:
         routes.add("/echo", lambda request: Response(200, request.body), "POST")
         routes.add("/livez/", lambda request: Response(200, request.path.encode()))
         routes.add("/livez/deep/", lambda _: Response(200, b"deep"))
-        self.connection = Http1Connection(
+        self.connection = make_http1(
             routes, limits or Limits(), self.clock, peer="client:1", date=lambda: "today", **options
         )
 
@@ -670,7 +669,7 @@ def test_errors_of_a_route_are_not_swallowed() -> None:
 
     routes = HttpRoutes()
     routes.add("/x", broken)
-    connection = Http1Connection(routes, Limits(), Clock())
+    connection = make_http1(routes, Limits(), Clock())
 
     with pytest.raises(ZeroDivisionError):
         connection.receive(b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -721,7 +720,7 @@ def test_spaces_after_a_header_value_do_not_count() -> None:
 
 @pytest.mark.parametrize("disconnects", [False, True])
 def test_a_large_body_is_not_read_while_another_has_the_budget(disconnects: bool) -> None:
-    budget, half = UploadBudget(300_000), bytes(100_000)
+    budget, half = uncongested_budget(300_000), bytes(100_000)
     first, second = Site(upload_budget=budget), Site(upload_budget=budget)
     for site in (first, second):
         site.send(b"POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n" + half)

@@ -8,9 +8,10 @@ import resource
 import pytest
 
 from tests.support.actors.config import actor_config
+from tests.support.api.connections import make_grpc
 from tests.support.api.http2 import last_goaway
 from tests.support.api.wire import ECHO, LATER, STREAM, Clock, Wire, http2_frame
-from trouped.net.grpc.connection import GrpcConnection, Limits
+from trouped.net.grpc.connection import Limits
 from trouped.net.http.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
 
 ENHANCE_YOUR_CALM = 11
@@ -90,7 +91,7 @@ def header_block() -> bytes:
 
 def test_client_that_is_silent_after_the_preface_is_disconnected() -> None:
     clock = Clock()
-    connection = GrpcConnection({}, Limits(handshake_timeout=5), clock)
+    connection = make_grpc({}, Limits(handshake_timeout=5), clock)
     connection.receive(PREFACE)
     connection.data_to_send()
 

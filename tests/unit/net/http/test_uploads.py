@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import pytest
 
+from tests.support.api.connections import uncongested_budget
 from tests.support.api.wire import ECHO, LATER, Wire
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.upload_budget import RESERVED_SECONDS, RETRY_SECONDS, UploadBudget
@@ -51,7 +54,7 @@ def test_a_stalled_upload_holds_up_no_small_request_and_gives_way_when_cancelled
 
 def test_large_requests_wait_while_the_server_is_congested() -> None:
     congested = [True]
-    wire = Wire(upload_budget=UploadBudget(is_congested=lambda: congested[0]))
+    wire = Wire(upload_budget=UploadBudget(inf, lambda: congested[0]))
     send_large(wire, 2)
     wire.exchange()
     assert not wire.service.waiting
@@ -80,7 +83,7 @@ def retry(wire: Wire) -> None:
 
 @pytest.mark.parametrize("end", ["cancelled", "disconnected", "expired"])
 def test_connections_share_the_budget(end: str) -> None:
-    budget = UploadBudget(1_500_000)
+    budget = uncongested_budget(1_500_000)
     first, second = Wire(upload_budget=budget), Wire(upload_budget=budget)
     stalled = stall(first)
     send_large(second, 1)
@@ -102,7 +105,7 @@ def test_connections_share_the_budget(end: str) -> None:
 
 
 def test_a_busy_connection_lets_a_waiting_one_have_its_turn() -> None:
-    budget, limits = UploadBudget(1_500_000), Limits(upload_bytes_max=1_500_000)
+    budget, limits = uncongested_budget(1_500_000), Limits(upload_bytes_max=1_500_000)
     busy, other = Wire(limits=limits, upload_budget=budget), Wire(upload_budget=budget)
     stalled = stall(busy)
     stall(busy)

@@ -108,7 +108,10 @@ def children() -> set[str]:
 def test_a_client_gets_a_whole_backup(
     is_slow: bool, loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
+    backups, call = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        Caller(loop),
+    )
 
     before, call.writable = children(), not is_slow
     backups.start(call, "3.7.0")
@@ -135,7 +138,9 @@ def test_a_client_gets_a_whole_backup(
 
 
 def test_other_work_runs_between_blobs(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
-    (call,) = stall(Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), loop, 1)
+    (call,) = stall(
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None), loop, 1
+    )
     seen: list[int] = []
     loop.call_soon(loop.call_soon, lambda: seen.append(len(call.sent)))
 
@@ -150,7 +155,10 @@ def test_other_work_runs_between_blobs(loop: asyncio.AbstractEventLoop, director
 def test_a_client_that_does_not_read_is_waited_for(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
+    backups, call = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        Caller(loop),
+    )
     call.writable = False
 
     backups.start(call, "")
@@ -166,7 +174,10 @@ def test_a_client_that_does_not_read_is_waited_for(
 def test_a_disconnect_leaves_no_process_or_file_behind(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, before = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), children()
+    backups, before = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        children(),
+    )
     files = set(os.listdir("/proc/self/fd"))
     early, late = Caller(loop), Caller(loop)
     late.writable = False
@@ -197,7 +208,7 @@ def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WAITING_MAX", 1)
-    backups = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate())
+    backups = Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None)
     calls = [Caller(loop) for _ in range(WRITERS_MAX + 2)]
 
     for call in calls:
@@ -227,7 +238,10 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.WRITERS_MAX", 1)
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 60)
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
+    backups, call = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        Caller(loop),
+    )
     (stalled,) = stall(backups, loop, 1)
 
     backups.start(call, "")
@@ -243,7 +257,10 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{MODULE}.STALLED_SECONDS", 0)
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
+    backups, call = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        Caller(loop),
+    )
     older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
     monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
 
@@ -259,7 +276,7 @@ def test_a_backup_ends_when_the_member_needs_its_space(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups, files = (
-        Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()),
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
         set(os.listdir("/proc/self/fd")),
     )
     (call,) = stall(backups, loop, 1)
@@ -274,7 +291,7 @@ def test_an_abandoned_backup_frees_its_file(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups, files = (
-        Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()),
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
         set(os.listdir("/proc/self/fd")),
     )
     (call,) = stall(backups, loop, 1)
@@ -288,7 +305,10 @@ def test_an_abandoned_backup_frees_its_file(
 def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
     loop: asyncio.AbstractEventLoop, directory: Path
 ) -> None:
-    backups, call = Backups(directory, NO_RAFT_LOG, loop, Log(), gate=open_gate()), Caller(loop)
+    backups, call = (
+        Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None),
+        Caller(loop),
+    )
 
     def refuse() -> None:
         raise EtcdError(USER_EMPTY)
@@ -301,7 +321,9 @@ def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
 
 def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
     log, call = Log(), Caller(loop)
-    backups = Backups(tmp_path, NO_RAFT_LOG, loop, log, gate=open_gate())  # there is no database
+    backups = Backups(
+        tmp_path, NO_RAFT_LOG, loop, log, open_gate(), lambda: None
+    )  # there is no database
 
     backups.start(call, "")
     until(loop, lambda: call.closed)

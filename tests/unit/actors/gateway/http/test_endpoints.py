@@ -23,6 +23,7 @@ from trouped.etcdpb.rpc_pb2 import AlarmType
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.version import VERSION
 from trouped.net.http.messages import Response
+from trouped.net.http.routes import HttpRoutes
 
 PAGES = ("/version", "/health", "/metrics", "/livez", "/readyz", "/livez/serializable_read")
 TEXT = "text/plain; charset=utf-8"
@@ -93,7 +94,9 @@ class Site:
             refresh=lambda: None,
             access=None,
             add_key_routes=None,
-        ).routes()
+            add_v2=None,
+            observe=None,
+        ).routes(HttpRoutes())
 
     def _read(self, call: Any, serve: Any, *, serializable: bool) -> None:
         self.reads.append(serializable)

@@ -24,7 +24,7 @@ class Harness:
         )
         self.shared, self.status = SimpleNamespace(), SimpleNamespace(is_learner=False)
         hub = type("Hub", (list,), {"notice": lambda self: None})()
-        self.subscription = CommitSubscription(self.shared, self.status, self.reads, hub)
+        self.subscription = CommitSubscription(self.shared, self.status, self.reads, hub, None)
 
     def waits(self, name: str = "") -> bool:
         return self.lazy.end_lag(lambda: self.released.append(name))

@@ -95,7 +95,9 @@ class Job:
 class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
-        self.scans = Scans(None, None, self.loop.call_soon, response_memory(), gate=open_gate())  # type: ignore[arg-type]
+        self.scans = Scans(
+            None, None, self.loop.call_soon, response_memory(), open_gate(), lambda: None
+        )  # type: ignore[arg-type]
 
     def start(self, job: Job, connection: object = None) -> Caller:
         caller = Caller(connection)
@@ -286,7 +288,12 @@ def test_the_loop_keeps_running_while_a_txn_reads_everything(
     driver.put(*(f"key{number}" for number in range(500)))
     loop, caller = Loop(), Caller()
     scans = Scans(
-        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+        driver.reader,
+        HeaderWriter(1, 2),
+        loop.call_soon,
+        response_memory(),
+        open_gate(),
+        lambda: None,
     )
     everything = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0"))
     request = TxnRequest(success=[everything])
@@ -310,7 +317,12 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
     driver.put("a", "b")
     loop, callers = Loop(), [Caller() for _ in range(SCANS_MAX)]
     scans = Scans(
-        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+        driver.reader,
+        HeaderWriter(1, 2),
+        loop.call_soon,
+        response_memory(),
+        open_gate(),
+        lambda: None,
     )
     for caller in callers:
         caller.room = False
@@ -342,7 +354,12 @@ def test_a_short_range_is_answered_from_the_view_while_its_slice_lasts(
     driver.put("a", "b")
     loop, caller = Loop(), Caller()
     scans = Scans(
-        driver.reader, HeaderWriter(1, 2), loop.call_soon, response_memory(), gate=open_gate()
+        driver.reader,
+        HeaderWriter(1, 2),
+        loop.call_soon,
+        response_memory(),
+        open_gate(),
+        lambda: None,
     )
 
     with driver.reader.view() as view:

@@ -10,12 +10,12 @@ import pytest
 from tests.support.actors.gateway_parts import open_gate
 from tests.support.actors.response_memory import response_memory
 from tests.support.api.backend import Backend
+from tests.support.api.connections import make_http1
 from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import Action, Event, Node, encode_event
 from trouped.kv.v2.request import V2Request, decode_request, encode_result
-from trouped.net.http.http1 import Http1Connection
 from trouped.net.http.http2 import Limits
 from trouped.net.http.routes import ANY_HOST, HttpRoutes
 
@@ -47,10 +47,11 @@ class Client:
             response_memory(),
             unguarded=False,
             egress_gate=open_gate(),
+            on_first_watch=lambda: None,
         )  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
         v2_routes.add_to(self._routes)
-        self.connection = Http1Connection(
+        self.connection = make_http1(
             self._routes, Limits(), lambda: 0.0, date=lambda: "Thu, 01 Jan 1970 00:00:00 GMT"
         )
 

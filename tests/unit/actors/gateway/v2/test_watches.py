@@ -51,7 +51,11 @@ class Harness:
         self.reader = self.tree.driver.reader  # type: ignore[attr-defined]
         self.refused = False
         self.watches = V2Watches(
-            self.reader, lambda: self.tree.index, lambda: self.refused, asked=lambda: None
+            self.reader,
+            lambda: self.tree.index,
+            lambda: self.refused,
+            asked=lambda: None,
+            on_first_watch=lambda: None,
         )
 
     def watch(self, path: str, **parameters: Any) -> Poll:

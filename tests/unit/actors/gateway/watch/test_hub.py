@@ -689,7 +689,7 @@ def test_after_a_cut_the_next_slice_reads_fewer_rows() -> None:
 
 def test_only_a_watcher_of_an_empty_hub_is_reported_as_the_first() -> None:
     bench, firsts = Bench(), []
-    bench.hub.on_first_watcher = lambda: firsts.append(len(bench.hub))
+    bench.on_first_watcher = lambda: firsts.append(len(bench.hub))
 
     for _ in range(2):
         for watcher in [bench.watch(b"a"), bench.watch(b"b")]:
