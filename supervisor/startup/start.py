@@ -216,6 +216,9 @@ def _prepare(
         is_forced = _prepare_data(config, sink, bound.get("peer", ()))
     elif not has_joined:
         config = _find_cluster(config, sink, bound.get("peer", ()))
+        # Only a founder is sure to need it. A gateway that needs it accepts no client without it.
+        if config.initial_root_password_file and config.is_new_cluster:
+            read_root_password(config.initial_root_password_file)
     remember_flags(config, sink, initialized=initialized)
     return replace(config, force_new_cluster=is_forced), initialized
 
@@ -247,8 +250,6 @@ def _checked(config: Config, sink: LogSink) -> Config:
         msg = "discovery token is ignored since cluster already initialized; valid logs are found"
         sink.log("warn", msg, wal_dir=str(config.wal_directory))
     check_extras(config)
-    if config.initial_root_password_file:
-        read_root_password(config.initial_root_password_file)
     if config.peer_curve_secret_file:
         from trouped.supervisor.config.peer_keys import check_peer_keys
 

@@ -56,7 +56,7 @@ class InitialRoot:
             self._retry_at = now + RETRY_SECONDS
             try:
                 password = read_root_password(self._path)
-            except StartError as error:  # the file has changed since the member's start
+            except StartError as error:  # no client is accepted until the file is usable
                 self.error = str(error)
                 return
             self._in_flight = True

@@ -15,6 +15,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
+from trouped.supervisor.local.member import MemberError
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 EARLY_REQUESTS = [
@@ -82,3 +83,27 @@ def test_an_interrupted_setup_resumes_but_auth_disable_stands(
         etcdctl(member, "--user=root:sesame auth disable")
         assert is_open(member.restart())
         eventually(lambda: "authentication is off despite" in member.log, "it warns")
+
+
+def test_a_missing_file_stops_only_what_needs_it(tmp_path: Path, flag: str) -> None:
+    password = tmp_path / "password"
+    hidden = password.rename(tmp_path / "hidden")
+    with (
+        closing(Member(tmp_path / "founder", flags=[flag])) as founder,
+        pytest.raises(MemberError, match=r"(?s)exited with 1.*cannot use --initial-root"),
+    ):
+        founder.start()
+
+    with Member(tmp_path) as member:
+        member.stop()
+        member.flags = [*member.flags, flag]
+        member.spawn()
+        with closing(HTTPConnection(member.endpoint, timeout=60)) as early:
+            eventually(lambda: "cannot use --initial-root" in member.log, "it logs why", 60)
+            early.request(*EARLY_REQUESTS[0])
+            hidden.rename(password)
+            assert early.getresponse().status == 400
+
+        password.unlink()
+        assert not is_open(member.restart())
+        etcdctl(member, "--user=root:sesame put a 1")

@@ -103,6 +103,7 @@ spec:
           secret:
             secretName: {{ quote .Values.auth.existingSecret }}
             items: [{key: {{ quote .Values.auth.passwordKey }}, path: password}]
+            optional: true  # a member that needs the password serves no client without it
         {{- end }}
         {{- range $side := list "peer" "client" }}
         {{- if (get $.Values.tls $side).enabled }}
