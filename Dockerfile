@@ -40,13 +40,16 @@ LABEL org.opencontainers.image.title="trouped" \
 RUN python3 -Bm compileall -q --invalidation-mode=checked-hash \
     -x '/(site-packages|tests?|idlelib|lib2to3|pydoc_data|tkinter|turtledemo)/' \
     "$(python3 -Bc 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-# `--build-arg WITH_ETCDCTL=false` leaves etcdctl out, for offline builds.
+# `--build-arg WITH_ETCDCTL=false` leaves etcdctl out, for offline builds. It runs through the entry
+# point, so that its relative paths are the same as etcdutl's under `docker exec` too.
 ARG WITH_ETCDCTL=true
 RUN case "$WITH_ETCDCTL" in \
     true) apt-get update \
         && apt-get install --yes --no-install-recommends etcd-client \
         && rm -rf /var/lib/apt/lists/* \
-        && ln -s /usr/bin/etcdctl /usr/local/bin/etcdctl ;; \
+        && printf '#!/bin/sh\nexec /opt/trouped/bin/trouped-entrypoint /usr/bin/etcdctl "$@"\n' \
+            > /usr/local/bin/etcdctl \
+        && chmod 755 /usr/local/bin/etcdctl ;; \
     false) ;; \
     *) echo "WITH_ETCDCTL must be true or false, not $WITH_ETCDCTL" >&2 && exit 1 ;; \
     esac

@@ -19,6 +19,7 @@ from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.feature_gates import resolve_gates
 from trouped.supervisor.config.flags import FLAGS, field_value, read_value
+from trouped.supervisor.image import default_data_dir
 
 if TYPE_CHECKING:
     from trouped.supervisor.config.config import Config, Entries
@@ -45,7 +46,7 @@ def complete(config: Config) -> Config:
     warnings = config.warnings + _warnings(config)
     data_dir = config.data_dir
     if not data_dir:
-        data_dir = f"{config.name}.etcd"
+        data_dir = default_data_dir(config.name)
         warnings += (("'data-dir' was empty; using default", {"data-dir": data_dir}),)
     if survivor := config.force_new_cluster_on:
         config = replace(config, force_new_cluster=survivor == config.name)

@@ -3,18 +3,53 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
 from trouped.base.image import IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.policy.memory import needed_bytes
+from trouped.supervisor import image
 from trouped.supervisor.config.config import Config
+from trouped.supervisor.startup.data_directory import check_data_dir
 from trouped.supervisor.volumes import volatility
 
 PAGE_PORT: Final = "TROUPED_PAGE_PORT"
 """The environment variable that names the host's port for the status page."""
 ROOT_PASSWORD_VARIABLES: Final = ("ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE")
+ETCD_PLACES: Final = ("/var/lib/etcd", "/bitnami/etcd", "/var/etcd", "/etcd-data")
+"""Where users of etcd's and Bitnami's images keep their data."""
+
+
+def refuse_ambiguous_paths(config: Config) -> None:
+    """Raise StartError if a relative or default path may mean another of the image's volumes."""
+    is_given = "data-dir" in config.explicit
+    default = config.data_dir if is_given else f"{config.name}.etcd"
+    for flag, relative, used in (
+        ("data-dir", default, Path(config.data_dir)),
+        ("wal-dir", config.wal_dir, config.wal_directory),
+    ):
+        if not relative or Path(relative).is_absolute():
+            continue
+        places = [image.WORKDIR / relative, on_etcds := image.ETCD_WORKDIR / relative]
+        places += [image.BITNAMI_DATA_DIR] if flag == "data-dir" and not is_given else []
+        seen = {path: "has data" for path in places if image.has_data(path)}
+        if not image.has_data(used):
+            for place in map(Path, ETCD_PLACES if flag == "data-dir" else ()):
+                for database in (*place.glob("member/snap/db"), *place.glob("*/member/snap/db")):
+                    check_data_dir(database.parents[2])
+            if image.is_in(image.WORKDIR) and image.is_on_volume(on_etcds):
+                seen.setdefault(on_etcds, "is on a volume")
+        elif not (image.is_in(image.WORKDIR) or image.is_in(image.ETCD_WORKDIR)):
+            continue  # the operator has chosen the working directory
+        for path, fact in seen.items():
+            if path.resolve() != used.resolve():
+                state = "data" if image.has_data(used) else "no data"
+                raise StartError(
+                    f"--{flag} is ambiguous: {used.absolute()} has {state}, and {path} {fact}",
+                    advice=f"set --{flag} to the absolute path of the one that you mean",
+                )
 
 
 def refuse_root_password(environ: Mapping[str, str]) -> None:

@@ -30,6 +30,7 @@ from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.container import (
     published_page_port,
+    refuse_ambiguous_paths,
     refuse_root_password,
     warn_if_memory_is_short,
     warn_if_unreachable,
@@ -47,7 +48,6 @@ from trouped.supervisor.startup.data_directory import (
     wait_for_lock,
 )
 from trouped.supervisor.startup.file_access import check_access, start_error
-from trouped.supervisor.startup.image_data import on_mounted_volume
 from trouped.supervisor.startup.inodes import check_inodes
 from trouped.supervisor.startup.member import serve
 from trouped.supervisor.startup.quarantine import (
@@ -132,7 +132,8 @@ def start(config: Config, sink: LogSink) -> int:
     warn_if_unreachable(config, os.environ, sink)
     warn_if_memory_is_short(config, usable_memory_bytes(), sink)
     if os.environ.get(IN_CONTAINER):
-        config = on_mounted_volume(config, sink)
+        sink.log("info", "relative paths begin at the working directory", path=str(Path.cwd()))
+        refuse_ambiguous_paths(config)
     config = _checked(config, sink)
     audit = _open_audit_log(config)
     raise_descriptor_limit()

@@ -11,6 +11,8 @@ import os
 import sys
 from contextlib import suppress
 
+from trouped.base.image import IN_CONTAINER
+
 USAGE = """\
 Usage: trouped-python trouped|troupectl [arguments]
 
@@ -31,4 +33,8 @@ def main() -> None:
         from trouped.cli.server import main as program
     with suppress(OSError), open("/proc/self/comm", "w") as name:  # pidof and killall match this
         name.write(os.path.basename(sys.argv[0]))
+    if os.environ.get(IN_CONTAINER):
+        from trouped.supervisor.image import enter_working_directory
+
+        enter_working_directory()
     program()

@@ -109,6 +109,19 @@ def test_etcdutl_inspects_and_restores_a_backup(start: Start) -> None:
     etcdutl("defrag --data-dir restored")
 
 
+def test_all_programs_work_on_a_volume_at_etcds_working_directory(start: Start) -> None:
+    options = ("--volume=/var/lib/etcd", "--env=ETCD_DATA_DIR=data")
+    container = serving(start("--wal-dir=raft", options=options))
+
+    docker("exec", container, "trouped-health-check")
+    docker("exec", container, "etcdctl", "snapshot", "save", "backup.db")
+    docker("exec", container, "etcdutl", "snapshot", "restore", "backup.db")
+
+    found = docker("exec", container, "ls", "/var/lib/etcd").split()
+    assert {"data", "raft", "backup.db", "default.etcd"} <= set(found)
+    assert docker("exec", container, "ls", "/var/lib/trouped") == ""
+
+
 def test_a_new_volume_at_etcds_usual_path_is_writable(start: Start) -> None:
     serving(start("etcd", "--data-dir=/etcd-data", options=("--volume=/etcd-data",)))
 

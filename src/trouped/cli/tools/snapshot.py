@@ -35,6 +35,7 @@ from trouped.storage.salvage.images import is_database
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
+from trouped.supervisor.image import default_data_dir
 from trouped.supervisor.startup.byte_sizes import format_bytes
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
@@ -146,7 +147,7 @@ def new_member(arguments: Arguments) -> tuple[NewCluster, Path, Path | None]:
     """Return a restore's cluster, data directory and Raft log directory. Raises ValueError."""
     flags = arguments.flags
     founding = _founding(arguments)
-    data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
+    data_dir = Path(flags["data-dir"] or default_data_dir(flags["name"]))
     wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
     _check_directories_unused(data_dir, wal_dir)
     return founding, data_dir, wal_dir

@@ -1,4 +1,4 @@
-"""Where a member in the image keeps its data, and which unusable files keep it from starting."""
+"""Which data will not last, and which unusable files keep a member from starting."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ import pytest
 from trouped.base.image import IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.supervisor import volumes
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup.file_access import check_access
-from trouped.supervisor.startup.image_data import on_mounted_volume
 
 SINK = SimpleNamespace(log=lambda *_, **__: None)
 
@@ -27,34 +25,6 @@ def mount(tmp_path, monkeypatch):
         table.write_text(f"{root}\n2 1 0:2 {source} {tmp_path}/{point} rw - {kind} none rw\n")
 
     return mount
-
-
-@pytest.mark.parametrize(
-    ("point", "flags", "expected"),
-    [
-        ("var/lib/etcd", [], "var/lib/etcd/default.etcd"),
-        ("var/lib/etcd", ["--data-dir=own"], "var/lib/etcd/own"),
-        ("bitnami", [], "bitnami/etcd/data"),
-        ("bitnami/etcd", ["--data-dir=own"], "own"),
-        ("etcd-data", [], "default.etcd"),
-    ],
-)
-def test_new_data_goes_to_the_other_images_volume(tmp_path, mount, point, flags, expected):
-    mount(point)
-    config = parse(flags, {})
-    assert tmp_path / on_mounted_volume(config, SINK, tmp_path).data_dir == tmp_path / expected
-
-    config.member_dir.mkdir(parents=True)
-    assert on_mounted_volume(config, SINK, tmp_path) is config, "existing data stays"
-
-
-@pytest.mark.parametrize("place", ["var/lib/etcd/other.etcd", "bitnami/etcd/data", "etcd-data"])
-def test_a_member_does_not_start_empty_beside_etcds_data(tmp_path, mount, place):
-    mount(place)
-    (tmp_path / place / "member/snap/db").mkdir(parents=True)
-
-    with pytest.raises(StartError, match="is etcd's"):
-        on_mounted_volume(parse([], {}), SINK, tmp_path)
 
 
 @pytest.mark.parametrize(

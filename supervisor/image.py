@@ -1,0 +1,54 @@
+"""Decides where all programs in trouped's image work, and their default data directory.
+
+Users of etcd's image mount their volume at its working directory, and users of Bitnami's at its
+data directory. Run as a module, this prints the working directory for the image's shell scripts.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from trouped.base.image import IN_CONTAINER
+from trouped.supervisor.volumes import mount_of
+
+WORKDIR: Final = Path("/var/lib/trouped")
+ETCD_WORKDIR: Final = Path("/var/lib/etcd")
+BITNAMI_DATA_DIR: Final = Path("/bitnami/etcd/data")
+
+
+def enter_working_directory() -> None:
+    """Leave the image's WORKDIR for a volume at etcd's, unless WORKDIR holds a member's data."""
+    has_volume = is_in(WORKDIR) and is_on_volume(ETCD_WORKDIR) and os.access(ETCD_WORKDIR, os.X_OK)
+    if has_volume and not any(WORKDIR.rglob("*.wal")):
+        os.chdir(ETCD_WORKDIR)
+
+
+def default_data_dir(name: str) -> str:
+    """Return the data directory of a member or a restore that has no --data-dir."""
+    own = f"{name}.etcd"
+    if not os.environ.get(IN_CONTAINER) or has_data(Path(own)):
+        return own
+    is_bitnamis = has_data(BITNAMI_DATA_DIR) or not is_on_volume(ETCD_WORKDIR)
+    return str(BITNAMI_DATA_DIR) if is_bitnamis and is_on_volume(BITNAMI_DATA_DIR) else own
+
+
+def is_in(directory: Path) -> bool:
+    """Return whether this is the working directory."""
+    return Path("/proc/self/cwd").resolve() == directory
+
+
+def is_on_volume(path: Path) -> bool:
+    """Return whether a path, which need not exist, is outside the container's own file system."""
+    return mount_of(path).point != Path("/")
+
+
+def has_data(directory: Path) -> bool:
+    """Return whether a data directory has a database, or a --wal-dir a Raft log."""
+    return os.path.exists(directory / "member" / "db") or any(directory.glob("*.wal"))
+
+
+if __name__ == "__main__":
+    enter_working_directory()
+    print(Path.cwd())  # noqa: T201
