@@ -189,3 +189,9 @@ def test_prometheus_accepts_the_restricted_alerts(tmp_path: Path) -> None:
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
 
     run("promtool", "check", "rules", tmp_path / "rules.yaml")
+
+
+def test_a_pod_starts_without_the_secret_of_roots_password() -> None:
+    volumes = pod_spec(only(render("users"), "StatefulSet"))["volumes"]
+
+    assert [one["secret"]["optional"] for one in volumes if one["name"] == "initial-root"] == [True]
