@@ -81,28 +81,29 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     unfinished = data_dir / UNFINISHED
     log = wal_dir or unfinished / "wal"
+    files.make_directory(unfinished)  # fails if another restore is running
+    own = [unfinished]
     try:
-        files.make_directory(unfinished)
         sync_ancestors(unfinished, files)
         (data_dir / CANCELLED).unlink(missing_ok=True)
         yield unfinished
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        own += [] if log.exists() else [log]
         _make_raft_log(log, founding, files)
         sync_ancestors(log, files)
         files.sync_directory(unfinished)
         files.rename(unfinished, data_dir / "member")
+        own.append(data_dir / "member")
         files.sync_directory(data_dir)
     except BaseException as error:
         if isinstance(error, KeyboardInterrupt):
             (data_dir / CANCELLED).touch()
             created = []
-        shutil.rmtree(log, ignore_errors=True)
-        shutil.rmtree(unfinished, ignore_errors=True)
-        if created:
-            shutil.rmtree(data_dir, ignore_errors=True)
-        for parent in created[1:]:
+        for folder in own:
+            shutil.rmtree(folder, ignore_errors=True)
+        for folder in created:
             with suppress(OSError):  # another program has put something there
-                parent.rmdir()
+                folder.rmdir()
         if isinstance(error, apsw.Error):
             raise BoltError(f"the database can't be written: {error}") from error
         raise

@@ -34,3 +34,23 @@ def test_no_member_starts_after_a_cancelled_restore_until_it_is_repeated(tmp_pat
         pass
 
     assert [entry.name for entry in data_dir.iterdir()] == ["member"]
+
+
+def test_a_failed_restore_deletes_only_what_it_has_created(tmp_path) -> None:
+    data_dir, wal_dir = tmp_path / "data", tmp_path / "wal"
+
+    def fail_beside_other_files() -> None:
+        with restoring(data_dir, FOUNDING, wal_dir) as member:
+            with pytest.raises(FileExistsError), restoring(data_dir, FOUNDING, wal_dir):
+                pytest.fail("a second restore has begun")
+            assert member.exists()
+            wal_dir.mkdir()
+            (wal_dir / "another member's").touch()
+            (data_dir / "notes").touch()
+            raise ValueError("damaged")
+
+    with pytest.raises(ValueError, match="damaged"):
+        fail_beside_other_files()
+
+    left = {path.name for path in tmp_path.rglob("*")}
+    assert left == {"data", "notes", "wal", "another member's"}
