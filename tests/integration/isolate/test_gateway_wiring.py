@@ -6,7 +6,8 @@ import json
 import select
 import socket
 from base64 import b64encode
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 
 import pytest
 
@@ -80,3 +81,20 @@ def test_a_local_read_waits_for_early_commits_until_they_are_applied(gateway, un
     gateway.call(pb.HashKVRequest())
 
     assert bool(asked) == bool(unapplied)
+
+
+@pytest.mark.parametrize(("host", "status"), [("good.example", 200), ("other.example", 421)])
+def test_http_requests_pass_the_host_whitelist_and_cors(isolated_actor, host, status):
+    flags = ["--host-whitelist=localhost,good.example", "--cors=http://page:80"]
+    gateway = isolated_actor("gateway-0", flags=flags, virtual_time=True)
+    gateway.lead()
+    gateway.call(pb.StatusRequest())
+
+    with closing(HTTPConnection(gateway.endpoint, timeout=10)) as client:
+        client.request("GET", "/version", headers={"Host": host, "Origin": "http://page:80"})
+        gateway.advance(0.01)
+        response = client.getresponse()
+
+    assert response.status == status
+    if status == 200:
+        assert response.getheader("Access-Control-Allow-Origin") == "http://page:80"
