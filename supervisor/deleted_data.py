@@ -1,7 +1,7 @@
-"""Saves a database that another program has deleted, such as by an accidental `rm -rf`.
+"""Keeps the database of a member whose files another program has deleted, moved or replaced.
 
-The actors' open descriptors are then the only way to the data. The supervisor opens the files too,
-through /proc, before it stops the actors. It writes them back once nothing changes them any more.
+The open descriptors may be the only way to the data. The supervisor therefore opens the files too,
+through /proc, and `troupectl snapshot rescue` reads them from there.
 """
 
 from __future__ import annotations
@@ -11,69 +11,35 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from trouped.daemon.log_sink import LogSink
-from trouped.storage.db.database import exists, generation, is_database_name
-from trouped.storage.fs.deleted_files import recreate_directory, write_back
-from trouped.storage.fs.files import OsFiles
+from trouped.storage.db.database import DatabaseError, generation, is_database_name, parse_file_name
+from trouped.storage.fs.claims import DeletedError, check_claims
 
 
-class DeletedData:
-    """The deleted files of one member."""
-
-    def __init__(self, data_dir: Path, wal_dir: str, sink: LogSink) -> None:
-        self._database = (data_dir / "member" / "db").resolve()
-        self._raft_log = Path(wal_dir or data_dir / "member" / "wal").resolve()
-        self._sink = sink
-        self._held: dict[Path, int] = {}
-
-    def hold(self, pids: Iterable[int], *, is_only_copy: bool) -> None:
-        """Keep the files open, if these processes use a database that has been deleted.
-
-        A whole directory is brought back only for the only copy, since its small files are lost.
-        """
-        if not (is_only_copy or self._database.exists()):
-            return
-        links = {path: link for pid in pids for link, path in _deleted_files(pid)}
-        if not any(map(self._is_current, links)):
-            return
-        for path, link in links.items():
-            is_segment = path.parent == self._raft_log and path.suffix == ".wal"
-            is_database = self._is_current(path.with_name(path.name.removesuffix("-wal")))
-            if (is_segment or is_database) and path not in self._held:
-                with suppress(FileNotFoundError):  # the process has just closed it
-                    self._held[path] = os.open(link, os.O_RDONLY | os.O_CLOEXEC)
-
-    def _is_current(self, path: Path) -> bool:
-        if path.parent != self._database or not is_database_name(path.name):
-            return False
-        return not exists(self._database) or generation(self._database) == path.name
-
-    def write_back(self) -> None:
-        """Write the files to their paths, but replace none. No actor may be running."""
-        files, saved = OsFiles(), []
-        # A database without its SQLite WAL would look whole, so the WAL comes first.
-        for path, descriptor in sorted(self._held.items(), reverse=True):
-            try:
-                if not path.exists():
-                    recreate_directory(path.parent, files)
-                    write_back(descriptor, path, files.inode(path.parent), files)
-                    saved.append(str(path))
-            except OSError as error:
-                self._sink.log(
-                    "error", "cannot save a deleted file", path=str(path), error=str(error)
-                )
-            os.close(descriptor)
-        if saved:
-            advice = "start the member again. To discard its data, delete it while it is stopped"
-            self._sink.log("error", "wrote deleted data back", files=saved, advice=advice)
+def find_deletion(database: Path, *, was_used: bool) -> str:
+    """Say which of the member's directories or database files is gone, or return ""."""
+    with suppress(PermissionError):  # nothing is known then
+        try:
+            check_claims()
+            if was_used and not (path := database / generation(database)).exists():
+                return str(DeletedError(path))
+        except DeletedError as error:
+            return str(error)
+        except (DatabaseError, OSError) as error:
+            if isinstance(error.__cause__, FileNotFoundError):
+                return str(DeletedError(error.__cause__.filename))
+    return ""
 
 
-def _deleted_files(pid: int) -> list[tuple[Path, Path]]:
-    """Return a process's links in /proc to deleted files, each with the path that its file had."""
-    found = []
-    with suppress(OSError):  # it has exited
-        for link in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(FileNotFoundError):
-                if (target := os.readlink(link)).endswith(" (deleted)"):
-                    found.append((link, Path(target.removesuffix(" (deleted)"))))
-    return found
+def hold_database(pids: Iterable[int]) -> list[str]:
+    """Open the newest database and SQLite WAL that these processes have open; return the links."""
+    links: dict[str, Path] = {}
+    for pid in pids:
+        with suppress(OSError):  # it has exited
+            for link in Path(f"/proc/{pid}/fd").iterdir():
+                with suppress(FileNotFoundError):
+                    name = link.readlink().name.removesuffix(" (deleted)")
+                    if name not in links and is_database_name(name.removesuffix("-wal")):
+                        links[name] = Path(f"/proc/{os.getpid()}/fd/{os.open(link, os.O_RDONLY)}")
+    # A file that is still being copied or received has no SQLite WAL.
+    name = max((one for one in links if f"{one}-wal" in links), key=parse_file_name, default="")
+    return [str(links[name]), str(links[f"{name}-wal"])] if name else []

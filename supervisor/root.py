@@ -8,7 +8,8 @@ Sends     `stop` to the children's control mailboxes; signals.
 Crashes   never because of a child. If a child exceeds its restart intensity, the supervisor stops
           the member and exits with that child's exit code, leaving the decision to the service
           manager. A gateway is restarted without limit unless it cannot start (see spec.py).
-          If any child finds wrong data, the supervisor kills all of them at once.
+          If any child finds wrong data, the supervisor kills all of them at once. If the member's
+          files have been deleted, it stops all but the gateways, which then refuse their clients.
 
 Incarnation n+1 of a child starts only after waitpid has reaped incarnation n. The supervisor does
 not fork children itself (the zygote does), and it blocks only on its own inbox.
@@ -32,14 +33,15 @@ import pykka
 
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.runtime.base import RESTART_EXIT_CODE
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.actors.shared.raft_state import RaftState
 from trouped.base.actor_config import ActorConfig
 from trouped.daemon.log_sink import LogSink
 from trouped.net.listen import stop_listening
-from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.claims import DELETED_EXIT_CODE
+from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE
-from trouped.supervisor.deleted_data import DeletedData
+from trouped.supervisor.deleted_data import find_deletion, hold_database
 from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.supervisor.load_history import LoadHistory
 from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
@@ -196,7 +198,11 @@ class RootActor(pykka.ThreadingActor):
         self._watchdog = StuckDetector(shm)
         self._init_daemon = InitDaemon(environment.notify_socket, shm, sink)
         self._crashes = CrashReporter(environment.run_dir, environment.data_dir)
-        self._deleted = DeletedData(environment.data_dir, environment.config.wal_dir, sink)
+        self._listening = dict(environment.sockets)
+        self._held_database: list[str] = []
+        self._refusing: dict[str, ControlClient] = {}
+        """The gateways that run on after the member's files have been deleted."""
+        self._awaits_operator = False
         self._is_halting = False
         self.was_asked_to_stop = False
         self.exit_code = 0
@@ -227,6 +233,7 @@ class RootActor(pykka.ThreadingActor):
                 "settings": lambda _: self._vitals.settings(),
                 "stats": lambda _: self.stats(),
                 "fault": self._faults.order,
+                "held-database": lambda _: {"links": self._held_database},
             },
         )
         control.start()
@@ -360,13 +367,16 @@ class RootActor(pykka.ThreadingActor):
             os.unlink(mailbox.removeprefix("ipc://"))
         self._record_event("exited", name, incarnation=child.incarnation, reason=reason, **details)
         self._load_history.mark("restart", actor=name, reason=child.last_reason)
-        if os.waitstatus_to_exitcode(status) == QUARANTINE_EXIT_CODE and not self._is_halting:
+        code = os.waitstatus_to_exitcode(status)
+        if self._stopping_since is None and (deletion := self._find_deletion(code, error)):
+            self._await_operator(deletion)
+        if code == QUARANTINE_EXIT_CODE and not (self._is_halting or self._awaits_operator):
             self._halt(name)
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
             return
-        if os.waitstatus_to_exitcode(status) == RESTART_EXIT_CODE:  # it counts against no limit
+        if code == RESTART_EXIT_CODE:  # it counts against no limit
             self._sink.log("info", "restarting an actor to begin or end a recording", actor=name)
             self._start(child)
             return
@@ -374,8 +384,8 @@ class RootActor(pykka.ThreadingActor):
         decision = child_ended(
             child.history, now, self._random.random, failed_to_start=failed_to_start
         )
-        if os.WIFEXITED(status) and os.WEXITSTATUS(status) in child.spec.final_exit_codes:
-            decision = Escalate(os.WEXITSTATUS(status))
+        if code in child.spec.final_exit_codes:
+            decision = Escalate(code)
         if decision == Escalate(REMOVED_EXIT_CODE):  # not a crash: no report, and exit code 0
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._sink.log(
@@ -589,6 +599,8 @@ class RootActor(pykka.ThreadingActor):
     def _stop_requested(self, message: StopRequested) -> None:
         name = signal.Signals(message.number).name
         self.was_asked_to_stop = True
+        if self._awaits_operator:
+            self._awaits_operator, self._stopping_since, self._refusing = False, None, {}
         if self._stopping_since is not None:
             self._sink.log("warn", "received a second signal, stopping at once", signal=name)
             self._stopping_since = 0.0
@@ -601,20 +613,33 @@ class RootActor(pykka.ThreadingActor):
     def _begin_stop(self) -> None:
         if self._stopping_since is None:
             self._stopping_since = self._last_stop_check = time.monotonic()
-            self._hold_deleted_data()
             self._init_daemon.stopping()
             self._refuse_clients()
             self._stop_next()
 
-    def _hold_deleted_data(self) -> None:
-        has_raft = "raft-node" in self._shm.names
-        self._deleted.hold(
-            self._pids, is_only_copy=has_raft and RaftState(self._shm).sole_voter > 0
-        )
+    def _find_deletion(self, exit_code: int, error: str) -> str:
+        """Say which files are gone, if any. Their loss can make a child fail in any way."""
+        if exit_code == DELETED_EXIT_CODE:
+            return error.partition(": ")[2] or "a file was deleted while in use"
+        was_used = "applier" in self._shm.names and ApplierState(self._shm).applied_index > 0
+        return find_deletion(self._environment.data_dir / "member" / "db", was_used=was_used)
+
+    def _await_operator(self, deletion: str) -> None:
+        """Stop serving, but do not exit, which could destroy the last copy of the data."""
+        self._held_database = hold_database(self._pids)
+        self._awaits_operator, self._vitals.deletion = True, deletion
+        text = "this member's data was deleted or replaced; refusing clients until a restart"
+        advice = f"to keep the data, first run `troupectl snapshot rescue`. See {DAMAGE_MANUAL}"
+        self._sink.log("error", text, error=deletion, advice=advice)
+        with suppress(OSError):
+            write_notice(self._environment.run_dir, STORAGE_EXIT_CODE, deletion)
+        for name in (child.spec.name for child in self._pids.values() if child.spec.serves_clients):
+            self._refusing[name] = ControlClient(self._environment.run_dir / f"{name}.ctl")
+            self._refusing[name].tell("refuse")
+        self._stopping_since = self._last_stop_check = time.monotonic()
 
     def _halt(self, finder: str) -> None:
         """Kill all children, because a graceful stop would go on serving and voting."""
-        self._hold_deleted_data()
         for child in self._pids.values():
             self._kill(child)
         self._is_halting, self.exit_code = True, STORAGE_EXIT_CODE
@@ -641,8 +666,11 @@ class RootActor(pykka.ThreadingActor):
         The peer sockets stay open for two reasons. The raft node still has to transfer leadership,
         and libzmq aborts the process if one of its listening sockets fails.
         """
-        for purpose, descriptors in self._environment.sockets.items():
-            for descriptor in descriptors if purpose != "peer" else ():
+        self._stop_listening(*(self._listening.keys() - {"peer"}))
+
+    def _stop_listening(self, *purposes: str) -> None:
+        for purpose in purposes:
+            for descriptor in self._listening.pop(purpose, ()):
                 stop_listening(descriptor)
 
     def _stop_next(self) -> None:
@@ -655,7 +683,11 @@ class RootActor(pykka.ThreadingActor):
             self._finish_halt()
             return
         now = time.monotonic()
-        running = [child for child in self._children.values() if child.pid]
+        running = [
+            child
+            for name, child in self._children.items()
+            if child.pid and name not in self._refusing
+        ]
         if not running:
             self._finish()
             return
@@ -699,11 +731,13 @@ class RootActor(pykka.ThreadingActor):
             os.kill(child.pid, signal.SIGKILL)
 
     def _finish(self) -> None:
-        for descriptor in self._environment.sockets.get("peer", ()):
-            stop_listening(descriptor)
+        self._stop_listening("peer")
+        if self._awaits_operator:
+            if not self._pids:
+                self._refuse_clients()
+            return
         self._shm.set("root", Cell.STATE, State.STOPPED)
         self._drain_log()
-        self._deleted.write_back()
         self._crashes.settle()
         self._sink.log("info", "stopped", exit_code=self.exit_code)
         self._sink.flush()

@@ -88,6 +88,7 @@ class SupervisorVitals:
         self._cgroup = Cgroup()
         self._usages: deque[tuple[float, CgroupUsage]] = deque(maxlen=2)
         self._expiries: Expiries | None = None
+        self.deletion = ""
 
     def tick(self, now: float) -> None:
         """Take the samples that are due."""
@@ -180,6 +181,7 @@ class SupervisorVitals:
             "lacks_inodes": self._applier.no_space == NO_INODES,
             "lacks_checksums": bool(self._metric("snapshotter", SnapshotterMetric.LACKS_CHECKSUMS)),
             "volatility": self._volatility,
+            "deletion": self.deletion,
             "is_log_blocked": bool(self._raft.no_space),
             "available_bytes": self._metric("applier", ApplierMetric.DISK_AVAILABLE_BYTES),
             "room_bytes": self._metric("applier", ApplierMetric.DISK_ROOM_BYTES),

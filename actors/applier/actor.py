@@ -42,7 +42,6 @@ from trouped.policy.state_comparison import SAMPLE_INTERVAL, SAMPLE_STEP
 from trouped.raft.state import EntryType
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.db.database import (
-    DatabaseError,
     exists,
     generation,
     open_installed,
@@ -54,6 +53,7 @@ from trouped.storage.db.database import (
 )
 from trouped.storage.db.entries import apply_entry
 from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.failures import DISK_ERRORS, retry_while_disk_full
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush, Tick
@@ -96,7 +96,7 @@ class Applier(Actor):
         """Open or create the database. Runs on the actor's thread."""
         self._directory = self.context.data_dir / "member" / "db"
         if self._shared.applied_index and not exists(self._directory):
-            raise DatabaseError(f"{self._directory} was deleted while the member was using it")
+            raise DeletedError(self._directory)
         self._disk = DiskSpace(self, self._shared, self.context.data_dir / "member")
         self._maintenance = Maintenance(
             self, self._shared, self._disk, self._record_operations, self._open_rewritten

@@ -39,7 +39,7 @@ from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.runtime.main import run
 from trouped.base.wait_log import WaitLog
 from trouped.environment import env
-from trouped.kv.errors import STOPPED
+from trouped.kv.errors import DATA_DELETED, STOPPED
 from trouped.kv.store import HistoryRow
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
@@ -134,6 +134,18 @@ class Gateway(LoopActor):
         timeout = self.context.config.request_timeout_seconds
         drained = self.loop.create_task(self._listeners.shutdown(timeout))
         drained.add_done_callback(lambda _: self.loop.stop())
+
+    def _ask_refuse(self, _: dict[str, Any]) -> dict[str, Any]:
+        self.loop.call_soon_threadsafe(self._refuse_clients)
+        return {}
+
+    def _refuse_clients(self) -> None:
+        """Serve only the probes and debug routes, because the member's files have been deleted."""
+        if self._serving is None:
+            self.loop.stop()
+            return
+        self._serving.local.proposals.stop()
+        self._listeners.refuse(DATA_DELETED)
 
     # --- the event loop ---------------------------------------------------------------------------
 
@@ -330,6 +342,7 @@ class Gateway(LoopActor):
             "slow-calls": lambda _: self._resources.slow_requests.recent_calls(),
             "traces": lambda _: self._serving.traces.listing() if self._serving else {},
             "hot": self._hot,
+            "refuse": self._ask_refuse,
             "vitals": lambda _: self._serving.vitals.read(env.monotonic()) if self._serving else {},
             "client-fault": self._order_client_fault,
         }

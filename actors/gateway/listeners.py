@@ -23,6 +23,7 @@ from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
 from trouped.base.log_limit import LogLimit
 from trouped.environment import env
+from trouped.kv.errors import Status
 from trouped.net import containment
 from trouped.net.backlog import Backlog
 from trouped.net.grpc.connection import Kind, Limits, Method
@@ -195,6 +196,13 @@ class Listeners:
         """Serve the clients that were waiting for the member to become ready."""
         self.clients.release()
         self._json.release()
+
+    def refuse(self, status: Status) -> None:
+        """Refuse all further calls, and disconnect the clients, so that they try another member."""
+        assert isinstance(self.clients.intercept, ClientRequests)
+        self.clients.intercept.refuse(status)
+        for server in (self.clients, self._http_servers["http"]):
+            server.disconnect_all()
 
     def tick(self, now: float, *, leaderless: bool) -> None:
         """Update load balancing and metrics. If `leaderless`, end streams that require a leader."""

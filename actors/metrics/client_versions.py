@@ -10,10 +10,11 @@ They also count versions that are too long to store, or for which no pair is fre
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from trouped.actors.metrics.layout import GatewayMetric
-from trouped.kv.errors import INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER, Status
+from trouped.kv.errors import INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER, Code, Status
 from trouped.net.grpc.interceptors import HeaderCheck
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -37,6 +38,7 @@ class ClientRequests:
     ) -> None:
         """`streams` are the paths of the streaming methods."""
         self._intercept = interceptor
+        self._refusal: Status | None = None
         self._streams = frozenset(streams)
         self._shm_slots = shm.slots
         self._own = shm.block(name) + Cell.METRICS + GatewayMetric.CLIENT_REQUESTS
@@ -57,10 +59,17 @@ class ClientRequests:
         self._shm_slots[slot] += 1
         return None
 
+    def refuse(self, status: Status) -> None:
+        """Reject every call from now on, with a status that makes clients try another member."""
+        self._refusal = status
+        self._accepted.clear()
+
     def _decide(
         self, path: bytes, fields: Mapping[bytes, bytes], version: bytes | None
     ) -> Status | None:
-        refused = self._intercept(path, fields)
+        refused = self._refusal or self._intercept(path, fields)
+        if self._refusal and path.endswith(b"/Snapshot"):  # etcdctl would retry for ever
+            refused = replace(self._refusal, code=Code.FAILED_PRECONDITION)
         if refused is None or refused not in UNCOUNTED:
             key = version, path in self._streams
             slot = self._count_slots.get(key) or self._find_slot(*key)

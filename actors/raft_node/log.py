@@ -5,7 +5,7 @@
 3. The Raft log is compacted only up to a durable checkpoint of the database. Entries are kept for a
    follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
 4. Compacted entries stay on disk while a peer can catch up from them (retention.py).
-5. A sync counts only for a file that still has its name. Deleted segments are written back.
+5. A sync counts only for a file that still has its name.
 """
 
 from __future__ import annotations
@@ -95,8 +95,7 @@ class DurableLog:
         failpoints.hit("walBeforeSync")
         self._shared.sync_since_ns = started = env.monotonic_ns()
         self.wal.sync()
-        if not self.wal.is_end_named():
-            self._write_back()
+        self.wal.check_end_name()
         self._shared.sync_since_ns = 0
         self.synced_at_ns = ended = env.monotonic_ns()
         self.sync_ns = took = ended - started
@@ -109,14 +108,7 @@ class DurableLog:
 
     def check_names(self) -> None:
         """Check that another of the segments has been neither deleted nor replaced."""
-        if not self.wal.is_named(next(self._turns)):
-            self._write_back()
-
-    def _write_back(self) -> None:
-        if names := self.wal.write_back_deleted(with_directory=bool(self._shared.sole_voter)):
-            self._actor.log.error(
-                "another program has deleted files of the Raft log; wrote them back", files=names
-            )
+        self.wal.check_name(next(self._turns))
 
     def retire(self, number: int) -> None:
         """End a damaged segment, and release it if `cover` has recorded a snapshot beyond it."""

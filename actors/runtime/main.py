@@ -6,6 +6,7 @@ import gc
 
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE, MemberRemovedError
 from trouped.actors.runtime.base import Actor
+from trouped.storage.fs.claims import DELETED_EXIT_CODE, DeletedError
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
@@ -31,6 +32,8 @@ def run(actor_class: type[Actor], context: ActorContext) -> None:
     gc.disable()
     try:
         _start(actor_class, context)
+    except DeletedError as error:
+        raise SystemExit(DELETED_EXIT_CODE) from error
     except UNUSABLE as error:
         if is_failed_sync(error):
             note_failed_sync(context.data_dir / "member" / "db", default_files())

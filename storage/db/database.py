@@ -33,6 +33,7 @@ from trouped.storage.db.file_creation import creates_files
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT, ROW_CHECKSUMS, TABLE_SUMS, TABLES
 from trouped.storage.db.zero_tails import add_zero_tail_check, zero_tail_index
 from trouped.storage.fs.checksum_vfs import CHECKSUM_BYTES, can_checksum
+from trouped.storage.fs.claims import check_claims
 from trouped.storage.fs.factory import default_files, default_vfs
 from trouped.storage.fs.files import Files, sync_ancestors, write_durably
 from trouped.storage.fs.long_paths import LongPathError, sqlite_path
@@ -299,6 +300,7 @@ def open_snapshot(
 ) -> apsw.Connection:
     """Open an immutable database file, without locks or sidecar files. Raises DatabaseError."""
     check_sqlite(apsw.sqlite_lib_version())
+    check_claims()
     flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
     try:
         connection = apsw.Connection(
@@ -323,6 +325,7 @@ def open_snapshot(
 
 
 def _connect(path: Path, *, writable: bool, make: bool = False, flags: int = 0) -> apsw.Connection:
+    check_claims()
     flags |= apsw.SQLITE_OPEN_READWRITE if writable else apsw.SQLITE_OPEN_READONLY
     if make:
         flags |= apsw.SQLITE_OPEN_CREATE

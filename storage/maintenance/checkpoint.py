@@ -17,7 +17,6 @@ import apsw
 from trouped.base.records import frozen
 from trouped.storage.db.checkpoint_record import record_checkpoint
 from trouped.storage.db.database import (
-    DatabaseError,
     DiskFullError,
     exists,
     generation,
@@ -25,6 +24,7 @@ from trouped.storage.db.database import (
     sqlite_wal_bytes,
 )
 from trouped.storage.db.queries import Queries
+from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.failures import FailedSyncError, is_disk_full
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of, write_in_pieces
@@ -125,9 +125,9 @@ class Checkpointer:
         return Checkpoint(index, term, 0)
 
     def check_names(self) -> None:
-        """Raise DatabaseError if another program has deleted or replaced a file of the database.
+        """Raise DeletedError if another program has deleted or replaced a file of the database.
 
-        It first empties the SQLite WAL. The supervisor writes a deleted database file back.
+        It first empties the SQLite WAL, so that the database file is whole by itself.
         """
         lost = [path for path, inode in self._inodes.items() if self._files.inode(path) != inode]
         if not lost or (
@@ -135,7 +135,7 @@ class Checkpointer:
         ):
             return
         self.run()
-        raise DatabaseError(f"{lost[0]} was deleted or replaced while the member was using it")
+        raise DeletedError(lost[0])
 
     def reopen(self) -> bool:
         """Reconnect if the database file has been replaced; return whether it has."""

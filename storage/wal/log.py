@@ -12,7 +12,6 @@ One thread uses a Wal. Only prepare_slice() may be called from another.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -20,7 +19,7 @@ from pathlib import Path
 from trouped.environment import env
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.fs.deleted_files import recreate_directory, write_back
+from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
@@ -103,7 +102,7 @@ class Wal:
         self._start = 0  # the offset of the first record after the segment's header, if known
         self._next = following
         self._directory = segments[-1].path.parent
-        self._directory_inode = files.inode(self._directory)
+        self._inode = files.inode(self._directory)
         self.retained = RetainedSegments(
             self._directory, files, segment_bytes, following, segments[0].number
         )
@@ -418,37 +417,19 @@ class Wal:
             self._roll()
             self.sync()
 
-    def is_end_named(self) -> bool:
-        """Return whether the path of the segment that is being written still exists."""
-        return self.files.exists(self._segments[-1].path)
+    def check_end_name(self) -> None:
+        """Raise DeletedError unless the last segment and its directory are still in place."""
+        path = self._segments[-1].path
+        if not self.files.exists(path) or self.files.inode(self._directory) != self._inode:
+            raise DeletedError(path)
 
-    def is_named(self, turn: int) -> bool:
-        """Return whether one segment's path still leads to its file. The segments take turns."""
-        segment = self._segments[turn % len(self._segments)]
-        return self.files.inode(segment.path) == self.files.inode(segment.descriptor)
-
-    def write_back_deleted(self, *, with_directory: bool) -> list[str]:
-        """Write the segments that have been deleted again; return their names.
-
-        Raises WalDiskError if that fails, if other files have taken their place, or if they have
-        merely been moved with their directory.
-        """
-        self.sync()
-        lost = [one for turn, one in enumerate(self._segments) if not self.is_named(turn)]
-        for segment in lost:
-            try:
-                is_deleted = not os.fstat(segment.descriptor).st_nlink
-                if with_directory and is_deleted and not self.files.exists(self._directory):
-                    recreate_directory(self._directory, self.files)
-                    self._directory_inode = self.files.inode(self._directory)
-                write_back(segment.descriptor, segment.path, self._directory_inode, self.files)
-                deleted, segment.descriptor = segment.descriptor, self.files.open(segment.path)
-            except OSError as error:
-                self._error = WalDiskError(f"wal: {segment.path} is gone: {error.strerror}")
-                raise self._error from error
-            self.files.close(deleted)
-        self._descriptor = self._segments[-1].descriptor
-        return [segment.path.name for segment in lost]
+    def check_name(self, turn: int) -> None:
+        """Raise DeletedError if a segment that a restart needs is not in place. They take turns."""
+        position = turn % len(self._segments)
+        segment, *later = self._segments[position : position + 2]
+        is_needed = not later or later[0].next_index > self._covered() + 1
+        if is_needed and self.files.inode(segment.path) != self.files.inode(segment.descriptor):
+            raise DeletedError(segment.path)
 
     def close(self) -> None:
         """Sync and close. After a disk error, only close."""

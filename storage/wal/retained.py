@@ -56,7 +56,8 @@ class RetainedSegments:
 
     def add(self, path: Path, size: int) -> None:
         """Take over the Raft log's first segment. Raises OSError, and then changes nothing."""
-        self._files.rename(path, self.path(self.first + len(self)))
+        with suppress(FileNotFoundError):  # an operator has deleted it to gain space
+            self._files.rename(path, self.path(self.first + len(self)))
         self._sizes.append(size)
         self.size_bytes += size
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
 from typing import Final
 
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
+from trouped.storage.fs.claims import CLAIMS_VARIABLE
 from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.data_check import is_whole
@@ -67,14 +67,14 @@ def secure_record(config: Config, sink: LogSink, found: Quarantine | None = None
         found.write()
         found.sync()
     except OSError as error:
-        sink.log("error", "cannot record that the data is wrong", error=str(error))
+        sink.log("error", "cannot read or write the record of wrong data", error=str(error))
         return False
     return True
 
 
-def start_again(sink: LogSink, lock_fd: int, environ: Mapping[str, str]) -> None:
+def start_again(sink: LogSink, lock_fd: int, environ: dict[str, str]) -> None:
     """Run the member's command again in this process, to verify its data or replace it."""
     sink.log("info", "starting again to verify the data, or to replace this member")
     sink.flush()
     os.set_inheritable(lock_fd, False)
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)
+    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ | {CLAIMS_VARIABLE: ""})

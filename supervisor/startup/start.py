@@ -19,6 +19,7 @@ from trouped.daemon.log_sink import LogSink, fatal
 from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.listen import BoundSocket, bind_urls
+from trouped.storage.fs.claims import claim
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import Cause, quarantine_for
 from trouped.supervisor.config.command_line import FlagValues
@@ -141,6 +142,7 @@ def start(config: Config, sink: LogSink) -> int:
     # lock.
     bound = _bind(config, *CLIENT_PURPOSES, "peer")
     lock_fd = _lock(config, sink)
+    claim(config.member_dir)
     check_access(config.member_dir, config.wal_directory, sink)
     warn_if_volatile(config, sink)
     has_lifted = lift_if_whole(config, sink)
@@ -154,6 +156,8 @@ def start(config: Config, sink: LogSink) -> int:
             raise
         code, was_asked_to_stop = STORAGE_EXIT_CODE, False
     else:
+        claim(config.member_dir / "db")
+        claim(config.wal_directory)
         run_dir = run_directory(config, os.environ)
         try:
             code, was_asked_to_stop = serve(
@@ -163,7 +167,7 @@ def start(config: Config, sink: LogSink) -> int:
             remove_run_directory(run_dir)
     is_recorded = code == STORAGE_EXIT_CODE and secure_record(config, sink, found)
     # An actor reports damage after a single bad read, so a verification has to confirm it.
-    is_unconfirmed = not (found or has_lifted) and (config.member_dir / Cause.DAMAGED).exists()
+    is_unconfirmed = not (found or has_lifted) and os.path.exists(config.member_dir / Cause.DAMAGED)
     if is_recorded and (config.manage_members or is_unconfirmed) and not was_asked_to_stop:
         start_again(sink, lock_fd, environ | ({HAS_LIFTED: "1"} if has_lifted else {}))
     return code

@@ -44,7 +44,10 @@ NO_LIMIT: Final = 1 << 60
 
 def in_flight_room(directory: Path, proposals: Proposals) -> int:
     """Return how many more bytes of writes a gateway may accept before it has answered some."""
-    return in_flight_limit_bytes(available_bytes(directory)) - proposals.unanswered_bytes
+    try:
+        return in_flight_limit_bytes(available_bytes(directory)) - proposals.unanswered_bytes
+    except FileNotFoundError:  # other actors report the deletion, which a gateway must outlive
+        return NO_LIMIT
 
 
 class SpaceQuota:

@@ -230,6 +230,10 @@ _BACKUPS: Final = (
              Option("wal-dir", "string", "", "the member's --wal-dir, if it has one")),
             details="It lists the keys and revisions that are or may be lost. It exits with 0 if\n"
                     "there are none, with 3 if there are, and with 1 if it wrote no FILE."),
+    Command("snapshot rescue", "FILE", "save a backup from a member whose data has been deleted",
+            "/tmp/rescued.db", "tools.rescue:run", ONLY_LOCAL,
+            details="The member must still be running. FILE is written as the member's user,\n"
+                    "and its directory needs room for about twice the database."),
     _snapshot("snapshot status", "FILE", "print hash, revision, keys and size of a backup",
               "backup.db -w table", "tools.snapshot:status", FILES, (_NOT_LOCKED,),
               (*_TABLE, "fields")),

@@ -340,6 +340,12 @@ MIGRATION_FENCED: Final = _error(
     Code.UNAVAILABLE,
     "trouped: the source is corrupt, or another cluster has fenced it; see troupectl follow status",
 )
+DATA_DELETED: Final = _error(
+    80,
+    Code.UNAVAILABLE,
+    "trouped: this member's data was deleted or replaced; restart the member, but to keep its "
+    "data, first run `troupectl snapshot rescue FILE` on its machine",
+)
 
 TIMEOUTS: Final = frozenset(
     {

@@ -650,6 +650,11 @@ class ClientServer:
             if isinstance(protocol.connection, GrpcConnection):
                 protocol.connection.end_leaderless()
 
+    def disconnect_all(self) -> None:
+        """Close every connection at once."""
+        for protocol in list(self._protocols):
+            protocol.abort()
+
     # Sending.
 
     def flush(self) -> None:

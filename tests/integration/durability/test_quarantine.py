@@ -123,23 +123,18 @@ def test_a_member_that_is_asked_to_stop_does_not_restart_to_verify_its_data(tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_running_member_heals_its_raft_log(tmp_path: Path, is_deleted: bool) -> None:
+def test_a_running_member_heals_its_raft_log(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:
         (member,) = cluster.members
         cluster.client(member).put(READ.key, VALUE)
         cluster.client(member).put(b"later", b"")
         (segment,) = member.data_dir.glob("member/wal/*.wal")
 
-        if is_deleted:
-            segment.unlink()
-            cluster.client(member).put(b"last", b"")
-        else:
-            flip_in(segment, VALUE)
-            with cluster.frozen(member, "snapshotter"):  # its scrub may be past the Raft log
-                (member.data_dir / "member" / "scrub").unlink(missing_ok=True)
-                cluster.kill_actor(member, "snapshotter")
-            wait_logged(cluster, member, "released the Raft log up to a damaged segment")
+        flip_in(segment, VALUE)
+        with cluster.frozen(member, "snapshotter"):  # its scrub may be past the Raft log
+            (member.data_dir / "member" / "scrub").unlink(missing_ok=True)
+            cluster.kill_actor(member, "snapshotter")
+        wait_logged(cluster, member, "released the Raft log up to a damaged segment")
 
         member.kill()
         member.start()

@@ -49,6 +49,7 @@ class Kind(Enum):
         Role.FAULT,
     )
     DATA_DIFFERS = "data-differs", "operate/maintenance.md#when-members-differ", Role.FAULT
+    DATA_DELETED = "data-deleted", "operate/damaged-data.md#deleted-data", Role.FAULT
     CORRUPT = "corrupt", "operate/maintenance.md#corruption-checks", Role.HALT
     NO_QUORUM = "no-quorum", "operate/clustering.md#recovering-from-a-lost-quorum", Role.HALT
     DISK_FULL = "disk-full", "operate/maintenance.md#running-out-of-space", Role.FAULT

@@ -43,6 +43,8 @@ def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the processes of a member that has answered."""
     limits = list(_limits(member))
     yield from limits
+    if member.vitals.get("disk", {}).get("deletion"):
+        return  # its actors have been stopped on purpose, which storage.py reports
     if member.is_stopping:
         yield _in_transit(member, Kind.MEMBER_STOPPING, "stopping", "Start it again.")
         return

@@ -159,6 +159,7 @@ class Disk(TypedDict):
     lacks_inodes: NotRequired[bool]
     lacks_checksums: NotRequired[bool]
     volatility: NotRequired[str]
+    deletion: NotRequired[str]
     is_log_blocked: bool
     available_bytes: int
     room_bytes: int

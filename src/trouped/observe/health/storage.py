@@ -32,7 +32,20 @@ _MORE_QUOTA: Final = "Restart each member with a higher --quota-backend-bytes"
 
 def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the disk, database and backup of a member that has answered."""
-    if (disk := member.vitals.get("disk")) and disk["is_full"]:
+    if (disk := member.vitals.get("disk")) and disk.get("deletion"):
+        yield Finding(
+            Kind.DATA_DELETED,
+            Severity.CRITICAL,
+            member.name,
+            brief="data deleted",
+            effect=f"{member.name} refuses its clients",
+            cause=f"{member.name}'s {disk['deletion']}",
+            remedy=f"Restart {member.name}. If it has the last copy of the data, first run "
+            "`troupectl snapshot rescue FILE` on its machine.",
+            disables=True,
+            stops_raft=True,
+        )
+    if disk and disk["is_full"]:
         shortage, remedy = _shortage(member)
         yield Finding(
             Kind.DISK_FULL,

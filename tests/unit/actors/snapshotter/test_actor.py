@@ -33,7 +33,8 @@ from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
 from trouped.actors.snapshotter.peer_messages import Chunk, decode
 from trouped.raft.messages import MsgSnap
-from trouped.storage.db.database import DatabaseError, open_installed, set_current
+from trouped.storage.db.database import open_installed, set_current
+from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.rewrite import Rewrite
 from trouped.transport.local.mailbox import Tick
@@ -345,5 +346,5 @@ def test_a_deleted_database_is_noticed_when_the_member_stops(sides, tmp_path: Pa
     path = tmp_path / "a/member/db/db.0-0"
     path.unlink()
 
-    with pytest.raises(DatabaseError, match="was deleted"):
+    with pytest.raises(DeletedError, match="was deleted"):
         sides[LEADER].actor.on_stop()
