@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from tests.support.plugin.user import run_pytest
 from trouped.pytest_trouped.client import Answer
 from trouped.pytest_trouped.cluster import Cluster, ClusterError
-from trouped.pytest_trouped.member import Member
+from trouped.pytest_trouped.member import Member, MemberError
 from trouped.supervisor.isolate.errors import UsageError
 from trouped.supervisor.tree import CORE_ACTORS
 
@@ -102,3 +104,39 @@ def test_a_cluster_gives_no_answer_that_means_nothing(tmp_path):
 
 def test_a_failed_answer_is_false():
     assert not Answer("UNAVAILABLE", "etcdserver: no leader", None)
+
+
+def test_a_member_that_does_not_run_is_neither_awaited_nor_frozen(tmp_path):
+    cluster = Cluster(tmp_path)
+    member = cluster.members[0]
+
+    with pytest.raises(MemberError, match="cannot exit: it was stopped, or never started"):
+        member.wait_exit()
+    with pytest.raises(UsageError, match="which does not run"), cluster.frozen(member):
+        pass
+
+
+@pytest.mark.e2e
+def test_an_awaited_exit_gives_its_code_and_excuses_the_crashes(tmp_path):
+    member = Member(tmp_path)
+    member.log_path.write_text("actor crashed: KeyError\n")
+    with subprocess.Popen(["sh", "-c", "read _; exit 82"], stdin=subprocess.PIPE) as member.process:
+        with pytest.raises(MemberError, match=r"still runs after 0\.01 s"):
+            member.wait_exit(0.01)
+        member.process.stdin.close()
+
+        assert member.wait_exit() == 82
+    member.check()
+
+
+def test_a_cluster_checks_its_members(tmp_path):
+    cluster = Cluster(tmp_path)
+    member = cluster.members[-1]
+    member.log_path.parent.mkdir(parents=True, exist_ok=True)
+    member.log_path.write_text("started\nactor crashed: KeyError\n")
+
+    with pytest.raises(AssertionError) as failure:
+        cluster.check()
+    assert str(failure.value) == (
+        f"{member.name} had a crash that the test did not inject or await:\nactor crashed: KeyError"
+    )
