@@ -25,7 +25,7 @@ Level 6 adds the rehash, the reports for leader placement, and early commits.
 """
 
 OLDEST_PEER_RELEASE: Final = 5
-"""The feature level of the oldest release that can share a cluster with this one: two before it."""
+"""The feature level of the oldest release that can share a cluster with this one."""
 TOO_OLD: Final = (
     "runs a trouped release before 0.5: upgrade every member to 0.6 first, or stop all members and "
     "upgrade them together (docs/operate/upgrade.md#older-releases)"

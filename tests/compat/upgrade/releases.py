@@ -18,12 +18,15 @@ COMMITS: Final = {
     "0.4": "2a5d382",
     "0.5": "08fccc6",
     "0.6": "f509c89",
+    "0.7": "749297a",
 }
 LATEST: Final = tuple(COMMITS)[-1]
-PEERS: Final = tuple(COMMITS)[-2:]
+PEERS: Final = tuple(version for version in COMMITS if version >= "0.5")
 """The releases that can share a cluster with this one."""
-WITH_BACKUP: Final = tuple(COMMITS)[2:]
-"""The releases that have a continuous backup."""
+SAMPLED: Final = tuple(version for version in COMMITS if version != "0.7")
+"""The releases with samples of their data. Release 0.7 writes the formats of 0.6."""
+WITH_BACKUP: Final = SAMPLED[2:]
+"""The releases with a sample of a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {
     "0.1": "supervisor.root"
 }

@@ -1,4 +1,4 @@
-"""A member refuses peers that are more than two releases older, and names the steps that work."""
+"""A member refuses peers that are too old, and names the steps that work."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def test_the_refusal_names_the_supported_releases():
-    oldest, latest = PEERS
+    oldest, bridge, *_ = PEERS  # the second still accepts the peers that this release refuses
 
     assert oldest == f"0.{OLDEST_PEER_RELEASE}"
-    assert f"before {oldest}: upgrade every member to {latest} first" in TOO_OLD
+    assert f"before {oldest}: upgrade every member to {bridge} first" in TOO_OLD
 
 
 @pytest.mark.parametrize(("version", "has_tls"), [("0.1", True), (NEWEST_REFUSED, False)])

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.upgrade.releases import LATEST
 from tests.compat.upgrade.rolling_upgrade_setup import (
     of_release,
     peer_tls_flags,
@@ -21,6 +20,8 @@ from trouped.pytest_trouped.member import trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
+BRIDGE = "0.6"
+"""The last release that accepts peers of every earlier one."""
 
 
 def write(cluster, member, key):
@@ -51,10 +52,10 @@ def test_a_member_that_refused_its_peers_rejoins_them(released, tmp_path, versio
         first.terminate(30)
         if version == "0.1":
             (first.data_dir / "member/peer-tls").unlink()
-        start_as(first, released(LATEST))
+        start_as(first, released(BRIDGE))
         second.terminate(30)  # so that the quorum needs the first member
         write(cluster, third, b"after")
-        start_as(second, released(LATEST))
+        start_as(second, released(BRIDGE))
 
         assert_all_have(cluster, b"before", b"meanwhile", b"after")
 
