@@ -55,6 +55,11 @@ SUITES: Final = (
     ),
     Suite("bit-flips", "Damage on disk is never served", "durability/test_bit_flips.py"),
     Suite(
+        "operators",
+        "After an operator's steps, one history is served",
+        "durability/test_operator_steps.py",
+    ),
+    Suite(
         "simulation",
         "Simulated clusters keep their invariants",
         "sim/test_scenarios.py sim/test_core_alone.py model "

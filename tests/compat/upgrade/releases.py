@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 from pathlib import Path
@@ -42,6 +43,24 @@ def unavailable(reason: str) -> NoReturn:
 def samples(version: str) -> Path:
     """Return the directory with a release's archived data and the responses recorded from it."""
     return ROOT / "tests/testdata/released" / version
+
+
+def has_commit(version: str) -> bool:
+    """Return whether this checkout's history has a release."""
+    command = ["git", "cat-file", "-e", COMMITS[version]]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
+
+
+def install_once(version: str, folders: pytest.TempPathFactory, config: pytest.Config) -> str:
+    """Return a release's `trouped` executable, which all of pytest's workers share."""
+    own = folders.getbasetemp()
+    shared = own.parent if hasattr(config, "workerinput") else own
+    with (shared / f"release-{version}.path").open("a+") as record:
+        fcntl.flock(record, fcntl.LOCK_EX)
+        record.seek(0)
+        if not (path := record.read()):
+            record.write(path := install(version, shared / f"release-{version}"))
+    return path
 
 
 def install(version: str, folder: Path) -> str:
