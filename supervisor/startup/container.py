@@ -34,7 +34,14 @@ def refuse_ambiguous_paths(config: Config) -> None:
             continue
         places = [image.WORKDIR / relative, on_etcds := image.ETCD_WORKDIR / relative]
         places += [image.BITNAMI_DATA_DIR] if flag == "data-dir" and not is_given else []
-        seen = {path: "has data" for path in places if image.has_data(path)}
+        seen = {}
+        for path in places:
+            try:
+                if image.has_data(path):
+                    seen[path] = "has data"
+            except PermissionError:  # a member that has data needs no volume that it may not enter
+                if not image.has_data(used):
+                    raise
         if not image.has_data(used):
             for place in map(Path, ETCD_PLACES if flag == "data-dir" else ()):
                 for database in (*place.glob("member/snap/db"), *place.glob("*/member/snap/db")):

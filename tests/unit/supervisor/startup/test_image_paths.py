@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 import sys
@@ -125,6 +126,28 @@ def test_volumes_mean_nothing_outside_the_image(run, monkeypatch):
 def test_an_ambiguous_path_is_refused(run, mounts, data, flags, workdir, seen):
     with pytest.raises(StartError, match=seen):
         run(mounts, data, flags, workdir)
+
+
+@pytest.fixture
+def closed_volume(tmp_path, monkeypatch):
+    """Deny access below etcd's volume, which no mode would do if root runs the tests."""
+    real = os.stat
+
+    def stat(path, **options):
+        if str(path).startswith(f"{tmp_path}/etcd/"):
+            raise PermissionError(errno.EACCES, "Permission denied", str(path))
+        return real(path, **options)
+
+    monkeypatch.setattr(os, "stat", stat)
+
+
+def test_a_member_with_data_starts_beside_a_volume_that_it_may_not_enter(run, closed_volume):
+    assert run(["etcd"], [OWN]) == OWN
+
+
+def test_a_member_without_data_reports_a_volume_that_it_may_not_enter(run, closed_volume):
+    with pytest.raises(PermissionError, match=ETCD):
+        run(["etcd"], workdir="other")
 
 
 def test_an_absolute_path_is_never_ambiguous(run, tmp_path):
