@@ -629,7 +629,9 @@ class RootActor(pykka.ThreadingActor):
         self._held_database = hold_database(self._pids)
         self._awaits_operator, self._vitals.deletion = True, deletion
         text = "this member's data was deleted or replaced; refusing clients until a restart"
-        advice = f"to keep the data, first run `troupectl snapshot rescue`. See {DAMAGE_MANUAL}"
+        # The data directory no longer leads troupectl to this member.
+        rescue = f"troupectl snapshot rescue --run-dir {self._environment.run_dir} FILE"
+        advice = f"to keep the data, first run `{rescue}`. See {DAMAGE_MANUAL}"
         self._sink.log("error", text, error=deletion, advice=advice)
         with suppress(OSError):
             write_notice(self._environment.run_dir, STORAGE_EXIT_CODE, deletion)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -76,6 +77,11 @@ def test_the_only_copy_is_rescued_after_a_deletion(tmp_path: Path, deleted: str)
         assert b"the only copy" in (tmp_path / "rescued.db").read_bytes()
         assert troupectl("snapshot", "status", tmp_path / "rescued.db").returncode == 0
         assert "already exists" in troupectl(*rescue).stderr
+        lost = troupectl(*rescue[:3], "--data-dir", tmp_path / "another-spelling")
+        assert "do not stop it: pass the --run-dir that it has logged" in lost.stderr
+        (advised,) = re.findall(r"`troupectl (snapshot rescue .*) FILE`\. See", member.log)
+        assert "--run-dir" in advised
+        assert troupectl(*advised.split(), tmp_path / "advised.db").returncode == 0
         assert member.terminate() == 0
 
 

@@ -15,19 +15,18 @@ from trouped.storage.bolt.dump import dump
 from trouped.storage.db.database import CURRENT, FIRST_FILE
 from trouped.storage.fs.failures import UNUSABLE
 from trouped.storage.fs.files import OsFiles
+from trouped.transport.local.run_directory import RunDirectoryError
 from trouped.transport.shm.table import Cell
 
 
 def run(arguments: Arguments) -> None:
     """Copy the database that the supervisor holds to beside the named file, and export it."""
     target = Path(arguments.positional[0]).absolute()
-    with local_member(arguments) as view:
-        answer = ask_actor(view, "root", "held-database")
-        if answer is None:
-            raise CommandError("the member's supervisor does not answer")
-        links = answer.get("links")  # a member of 0.7 does not know the command
-        if links and any(view.shm.get(name, Cell.PID) for name in ("applier", "snapshotter")):
-            raise CommandError("the member is still closing its database; try again in a moment")
+    try:
+        links = _held_links(arguments)
+    except RunDirectoryError as error:
+        hint = "If the member still runs, do not stop it: pass the --run-dir that it has logged"
+        raise CommandError(f"{error}\n{hint}") from None
     if not links:
         raise CommandError(
             "the member holds no deleted database. If it still serves, use `snapshot save`"
@@ -51,3 +50,14 @@ def run(arguments: Arguments) -> None:
         user = f"the member's user ({os.geteuid()})"
         raise CommandError(f"cannot write {target} as {user}: {error}") from None
     print(f"Snapshot of revision {revision} saved at {target}")
+
+
+def _held_links(arguments: Arguments) -> list[str]:
+    with local_member(arguments) as view:
+        answer = ask_actor(view, "root", "held-database")
+        if answer is None:
+            raise CommandError("the member's supervisor does not answer")
+        links: list[str] = answer.get("links", [])  # a member of 0.7 does not know the command
+        if links and any(view.shm.get(name, Cell.PID) for name in ("applier", "snapshotter")):
+            raise CommandError("the member is still closing its database; try again in a moment")
+        return links
