@@ -1,7 +1,7 @@
 """Simulates the part of ZeroMQ that actors use, whose own threads would run in real time.
 
-An `ipc://` address delivers at once. A `tcp://` address leads over the simulated network to the
-peer listener of the machine at that address, which is its only PULL socket with a monitor.
+An `ipc://` address delivers at once. A `tcp://` address refuses every connection, unless
+tests/sim/bus.py leads it to a peer listener, which is a machine's only PULL socket with a monitor.
 """
 
 from __future__ import annotations
@@ -11,27 +11,23 @@ import select
 import struct
 from collections import defaultdict, deque
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import msgpack
 import zmq
 
-from trouped.actors.simulated.network import Network, Stream
-from trouped.actors.simulated.scheduler import Process
+from trouped.actors.simulated.network import ROUND_TRIP_SECONDS
+from trouped.actors.simulated.scheduler import Process, Scheduler
 
 RECONNECT_SECONDS: Final = 0.2
 _READABLE: Final = int(zmq.POLLIN)
-_WRITABLE: Final = int(zmq.POLLOUT)
 
 
 class Bus:
     """Stands in for a `zmq.Context`."""
 
-    def __init__(self, network: Network) -> None:
-        self.network = network
-        self.scheduler = network.scheduler
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
         self.bound: dict[str, Socket] = {}
         self.early_frames: dict[str, deque[bytes]] = defaultdict(deque)
         """The frames for each address that has not been bound yet."""
@@ -40,7 +36,7 @@ class Bus:
 
     def socket(self, kind: int) -> Socket:
         """Return a new PUSH, PULL or ROUTER socket."""
-        return {int(zmq.PUSH): _Push, int(zmq.ROUTER): Router}.get(kind, Socket)(self)
+        return {int(zmq.PUSH): Push, int(zmq.ROUTER): Router}.get(kind, Socket)(self)
 
     def poller(self) -> _Poller:
         """Return a stand-in for a `zmq.Poller`."""
@@ -144,31 +140,30 @@ class Router(Socket):
         self.replies.append(msgpack.unpackb(parts[-1]))
 
 
-class _Push(Socket):
-    def __init__(self, bus: Bus) -> None:
-        super().__init__(bus)
-        self._address = ""
-        self._route: tuple[str, str] | None = None  # None for a mailbox
-        self._stream: Stream | None = None
-        self._connections = 0
+class Push(Socket):
+    """A socket that sends to a mailbox or to a peer."""
+
+    _address = ""
 
     def connect(self, address: str) -> None:
+        """Set the destination, and start to dial it if it is a peer."""
         self._address = address
         if address.startswith("tcp://"):
-            self._route = self._process.machine.address, urlsplit(address).hostname or ""
             self._dial_after(0.0)
 
     def send(self, frame: bytes, flags: int = 0) -> None:
+        """Send a frame. Raises zmq.Again if there is no room for it."""
         if not self._process.is_alive:
             return
-        if self._route is None:
-            self._send_to_mailbox(self._bus.intercept(self._process, frame))
-        elif self._stream is not None and self._events():
-            self._stream.send(frame)
+        if self._address.startswith("tcp://"):
+            self._send_to_peer(frame)
         else:
-            os.eventfd_write(self.descriptor, 1)
-            os.eventfd_read(self.descriptor)  # not ready until there is room again
-            raise zmq.Again
+            self._send_to_mailbox(self._bus.intercept(self._process, frame))
+
+    def _send_to_peer(self, frame: bytes) -> None:
+        os.eventfd_write(self.descriptor, 1)
+        os.eventfd_read(self.descriptor)  # not ready until there is room again
+        raise zmq.Again
 
     def _send_to_mailbox(self, frame: bytes) -> None:
         receiver = self._bus.bound.get(self._address)
@@ -179,41 +174,13 @@ class _Push(Socket):
         else:
             raise zmq.Again
 
-    def _events(self) -> int:
-        stream = self._stream
-        return _WRITABLE if stream and len(stream.in_flight) < self._options[zmq.SNDHWM] else 0
-
     def _dial_after(self, seconds: float) -> None:
-        assert self._route is not None
-        seconds += self._bus.network.round_trip_seconds(*self._route)
-        self._bus.scheduler.after(seconds, self._dial, *self._route)
+        self._bus.scheduler.after(seconds + ROUND_TRIP_SECONDS, self._dial)
 
-    def _dial(self, source: str, target: str) -> None:
-        network, listener = self._bus.network, self._bus.bound.get(target)
-        if self.closed:
-            return
-        if not (network.connects(source, target) and target in network.peer_ports):
-            self._report(zmq.EVENT_CLOSED, zmq.EVENT_CONNECT_RETRIED)
-        elif listener is not None and not listener.closed:
-            lose = partial(self._lose, self._connections)
-            self._stream = Stream(network, (source, target), partial(self._arrived, listener), lose)
-            back = Stream(network, (target, source), lambda _: lose(), lose)
-            listener.on_close.append(partial(back.send, b""))
-            self._report(zmq.EVENT_HANDSHAKE_SUCCEEDED)
-            return
-        self._dial_after(RECONNECT_SECONDS)
-
-    def _arrived(self, listener: Socket, frame: bytes) -> None:
-        listener.deliver(frame)
+    def _dial(self) -> None:
         if not self.closed:
-            os.eventfd_write(self.descriptor, 1)
-
-    def _lose(self, connection: int) -> None:
-        if connection == self._connections and not self.closed:
-            self._connections += 1
-            self._stream = None
-            self._report(zmq.EVENT_DISCONNECTED, zmq.EVENT_CONNECT_RETRIED)
-            self._dial_after(0.0)
+            self._report(zmq.EVENT_CLOSED, zmq.EVENT_CONNECT_RETRIED)
+            self._dial_after(RECONNECT_SECONDS)
 
     def _report(self, *events: int) -> None:
         for event in events:

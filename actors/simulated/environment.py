@@ -25,7 +25,7 @@ class Simulation(Environment):
     def __init__(self, seed: int = 0, disk: Callable[[Scheduler], Disk] = Disk) -> None:
         self.scheduler = scheduler = Scheduler(seed)
         self.network: Network = Network(scheduler)
-        self.bus: Bus = Bus(self.network)
+        self.bus: Bus = Bus(scheduler)
         self.disk = disk(scheduler)
         self.new_event_loop = partial(EventLoop, scheduler, self.monotonic)
         self.start_helper = partial(Helper, scheduler)

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from tests.sim.bus import NetworkedBus
 from tests.sim.checks.contracts import ContractCheck
 from tests.sim.faults.disk import FaultyDisks
+from tests.sim.network import Network
 from tests.sim.trace import Trace
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.simulated.scheduler import Machine, Process
@@ -32,6 +34,8 @@ class World(Simulation):
 
     def __init__(self, seed: int, folder: Path, *, shows_trace: bool) -> None:
         super().__init__(seed, FaultyDisks)
+        self.network = Network(self.scheduler)
+        self.bus = NetworkedBus(self.network)
         self.seed, self.chance, self.folder = seed, self.scheduler.random, folder
         self.counts: Counter[str] = Counter()
         self.trace = Trace(self.scheduler, folder, self.counts, is_shown=shows_trace)

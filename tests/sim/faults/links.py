@@ -10,7 +10,7 @@ from math import inf
 from tests.sim.faults.nemesis import a_while
 from tests.sim.faults.traps import Weather
 from tests.sim.member import Member
-from trouped.actors.simulated.network import Link
+from tests.sim.network import Link
 
 
 def links_around(*side: Member) -> list[Link]:
