@@ -1,6 +1,6 @@
 # Prometheus alerts for members whose scrape job has "trouped" in its name. The labels `instance` and
 # `pod` identify a member; all other labels identify its cluster. After a change, run:
-# promtool test rules alerts.test.yaml, and `make manifest`, which copies this file into the chart.
+# promtool test rules tests/testdata/alerts.test.yaml, and `make manifest` for the chart's copy.
 groups:
   # The findings of `troupectl doctor`. Every member reports those of the whole cluster. The groups
   # below overlap with them, but also cover longer periods and members of release 0.3.

@@ -16,6 +16,7 @@ from tests.support.member.scrapes import scrape
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import Cluster
 
+CASES = "../../tests/testdata/alerts.test.yaml"
 RULES: list[dict[str, Any]] = [
     rule
     for group in yaml.safe_load((DIRECTORY / "alerts.yaml").read_text())["groups"]
@@ -30,7 +31,7 @@ RULES: list[dict[str, Any]] = [
     [
         ("check", "config", "prometheus.yaml"),
         ("check", "rules", "--lint=all", "--lint-fatal", "alerts.yaml"),
-        ("test", "rules", "alerts.test.yaml"),
+        ("test", "rules", CASES),
     ],
     ids=" ".join,
 )
@@ -45,7 +46,7 @@ def test_promtool_finds_nothing_wrong(arguments: tuple[str, ...]) -> None:
 
 
 def test_every_alert_has_a_case_in_which_it_fires() -> None:
-    cases = (DIRECTORY / "alerts.test.yaml").read_text()
+    cases = (DIRECTORY / CASES).read_text()
     fire = set(re.findall(r'alertname="(\w+)"', cases))
     fire |= set(re.findall(r"alertname: (\w+)\n +eval_time: \w+\n +exp_alerts:", cases))
 

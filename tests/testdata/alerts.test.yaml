@@ -1,5 +1,5 @@
 # Unit tests for the alerts. Run them with: promtool test rules alerts.test.yaml
-rule_files: [alerts.yaml]
+rule_files: [../../deploy/prometheus/alerts.yaml]
 evaluation_interval: 1m
 tests:
   - name: two members report the same findings
