@@ -30,7 +30,6 @@ class RaftMetric(IntEnum):
     SNAPSHOT_INDEX = 10
     READ_INDEXES = 11
     VOTERS = 12
-    PROPOSALS_PENDING = 13
     PEER_MESSAGES_REFUSED = 20
     HEARTBEATS_LATE = 23
     FSYNC = 32
@@ -45,8 +44,6 @@ class ApplierMetric(IntEnum):
     PUTS = 3
     DELETES = 4
     TXNS = 5
-    DB_BYTES = 7
-    DB_IN_USE_BYTES = 8
     WAL_FRAMES = 9
     PRUNED_KEYS = 10
     APPLIED_TERM = 12

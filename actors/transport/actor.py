@@ -386,17 +386,7 @@ class Transport(Actor):
                 index, past = view.applied_index, view.past()
                 version, release = view.cluster_version(), view.release()
                 alarms, rehash = view.alarms(), view.rehash()
-                members = [
-                    PeerMember(
-                        member.id,
-                        member.name,
-                        member.peer_urls,
-                        bool(member.client_urls),
-                        member.client_urls,
-                        member.is_learner,
-                    )
-                    for member in view.members()
-                ]
+                members = [PeerMember.of(member) for member in view.members()]
             if self._peers is None and (members or has_join_info(self.context.data_dir)):
                 self._start(members)
             if self._state_check is not None and self._peers is not None:

@@ -473,10 +473,7 @@ def load_cluster_version(queries: Queries) -> str | None:
 
 def load_downgrade(queries: Queries) -> str:
     """Return the target version of a cluster downgrade; "" if there is none."""
-    statement = "SELECT value FROM meta WHERE name = 'downgrade'"
-    for (value,) in queries.execute(statement).fetchall():
-        return str(value)
-    return ""
+    return str(meta(queries, "downgrade", ""))
 
 
 def load_rehash(queries: Queries) -> Rehash:

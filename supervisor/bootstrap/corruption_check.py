@@ -99,17 +99,7 @@ def _set_members(peers: Peers, database: Path) -> None:
         version = view.cluster_version()
         peers.cluster_version = pack_version(version) if version else 0
         peers.applied_index = view.applied_index
-        members = [
-            PeerMember(
-                one.id,
-                one.name,
-                one.peer_urls,
-                bool(one.client_urls),
-                one.client_urls,
-                one.is_learner,
-            )
-            for one in view.members()
-        ]
+        members = [PeerMember.of(member) for member in view.members()]
         peers.set_members(members, view.past().removed, index=view.applied_index)
     reader.close()
 

@@ -26,11 +26,6 @@ class Config(Settings[Url]):
     notes: Entries  # logged at level info
 
     @property
-    def election_ticks(self) -> int:
-        """The election timeout, counted in heartbeat intervals."""
-        return self.election_timeout_ms // self.heartbeat_interval_ms
-
-    @property
     def member_dir(self) -> Path:
         """The directory that holds this member's persistent state."""
         return Path(self.data_dir, "member")

@@ -141,7 +141,7 @@ def run(choices: Choices, folder: Path) -> None:
 def _use(config: Config) -> None:
     """Do what a starting member does with its configuration."""
     assert json.loads(json.dumps(config.to_dict()))["name"] == config.name
-    assert config.election_ticks >= 5
+    assert config.election_timeout_ms // config.heartbeat_interval_ms >= 5
     policy(config.auto_compaction_seconds, config.auto_compaction_revisions)
     for name, urls in config.initial_cluster.items():
         msgpack.packb((member_id(urls, config.initial_cluster_token), name, urls))

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
 from trouped.environment import env
+from trouped.kv.cluster import Member
 from trouped.kv.version import TOO_OLD
 from trouped.policy.link_estimate import patience
 from trouped.policy.origin.gate import Refusal
@@ -47,6 +48,12 @@ class PeerMember:
     bootstrapped: bool = False
     client_urls: tuple[str, ...] = ()
     is_learner: bool = False
+
+    @classmethod
+    def of(cls, member: Member) -> PeerMember:
+        """Convert a member of the state machine."""
+        urls = member.client_urls
+        return cls(member.id, member.name, member.peer_urls, bool(urls), urls, member.is_learner)
 
 
 class Incoming:

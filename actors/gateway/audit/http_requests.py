@@ -13,7 +13,7 @@ from trouped.actors.gateway.audit.log import AuditLog
 from trouped.actors.gateway.audit.operations import shown_urls
 from trouped.actors.gateway.http.debug_access import basic_credentials
 from trouped.api.auth.authenticator import Authenticator
-from trouped.api.v3.concurrency import prefix_end
+from trouped.base.key_names import prefix_end
 from trouped.net.containment import contain
 from trouped.net.http.messages import REASONS, Request
 

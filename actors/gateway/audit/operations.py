@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Final
 
 from trouped.actors.gateway.audit.lines import SPANS_MAX, TEXT_CHARACTERS_MAX, Entry, Span
-from trouped.api.v3.concurrency import prefix_end
+from trouped.base.key_names import prefix_end
 from trouped.base.redaction import HIDDEN
 from trouped.etcdpb import election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb

@@ -99,7 +99,7 @@ class SlowRequests:
         self._sampler = Sampler(rate, env.fast_random().random)
         self._traces: TraceExporter | None = None
         if context.config.enable_distributed_tracing:
-            self._traces = TraceExporter(context.config, name, log)
+            self._traces = TraceExporter(context.config, log)
 
     @property
     def is_behind(self) -> bool:

@@ -59,12 +59,11 @@ class TraceExporter:
     `send` never blocks, and must be called from one thread.
     """
 
-    def __init__(self, config: ActorConfig, name: str, log: Logger) -> None:
-        """`name` is the gateway's name. The settings are etcd's --distributed-tracing-* flags."""
+    def __init__(self, config: ActorConfig, log: Logger) -> None:
+        """The settings are etcd's --distributed-tracing-* flags."""
         self._address = config.distributed_tracing_address
         self._service = config.distributed_tracing_service_name
         self._instance = config.distributed_tracing_instance_id
-        self._name = name
         self._log = log
         self._waiting: Queue[Explained] = Queue(WAITING_MAX)
         # Converts the records' CLOCK_MONOTONIC to the wall-clock time that collectors expect.

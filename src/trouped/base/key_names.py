@@ -1,4 +1,4 @@
-"""Splits keys into prefixes, and turns keys into text, for reports on space and load.
+"""Splits keys into prefixes, and turns keys into text, for key ranges and reports.
 
 The key space is flat, but most applications name keys like paths. A *prefix* here is the start of a
 key up to and including a separator: `/registry/pods/web` has the prefixes `/registry/` and
@@ -17,6 +17,12 @@ SEPARATOR: Final = b"/"
 NAME_BYTES_MAX: Final = 256
 """Reports cut keys to this length, which bounds their memory. Keys that are then equal merge."""
 DOMINANT_SHARE: Final = 0.9
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    r"""Return the range end that covers all keys with `prefix`; b"\0" if there is no bound."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else b"\0"
 
 
 def prefixes(key: bytes, depth: int) -> Iterator[bytes]:

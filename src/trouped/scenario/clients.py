@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any, Final
 
+from trouped.base.key_names import prefix_end
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Code
 from trouped.net.client.client import Client
@@ -23,12 +24,6 @@ from trouped.scenario.plan import Load
 RETRY_SECONDS: Final = 0.05
 WATCH_CONNECT_SECONDS: Final = 2.0
 Clock = Callable[[], float]
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the end of the range of keys with a prefix that ends in a slash."""
-    assert prefix.endswith(b"/")
-    return prefix[:-1] + b"0"
 
 
 class LoadClient:

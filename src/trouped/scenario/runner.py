@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from trouped.base.key_names import prefix_end
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults.clients import spec
 from trouped.net.client.client import Client
@@ -21,7 +22,7 @@ from trouped.scenario.checker.durability import check_durability
 from trouped.scenario.checker.history import END_KEY, Call, Finding, History, Outcome, WatchLog
 from trouped.scenario.checker.service import check_service
 from trouped.scenario.checker.watches import check_watches
-from trouped.scenario.clients import RETRY_SECONDS, LoadClient, prefix_end, watch
+from trouped.scenario.clients import RETRY_SECONDS, LoadClient, watch
 from trouped.scenario.clusters import Cluster, FaultError
 from trouped.scenario.injected import Injected, check_faults
 from trouped.scenario.leaders import Leaders, Role

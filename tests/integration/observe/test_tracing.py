@@ -102,7 +102,6 @@ def explained(began_ns: int) -> dict[str, Any]:
 def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
     exporter = TraceExporter(
         actor_config(**CONFIG | {"distributed_tracing_address": collector.address}),
-        "gateway-0",
         logger(),
     )
     exporter.send(explained(time.monotonic_ns()))
@@ -125,7 +124,7 @@ def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
 def test_undeliverable_traces_are_dropped_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceExporter, "_run", lambda self: threading.Event().wait(0.01))
     exporter = TraceExporter(
-        actor_config(**CONFIG | {"distributed_tracing_address": "x:1"}), "g", logger()
+        actor_config(**CONFIG | {"distributed_tracing_address": "x:1"}), logger()
     )
 
     for _ in range(WAITING_MAX + 5):

@@ -60,7 +60,6 @@ class JoinChannel:
         """The ID of a member of the joiner's cluster whose release is too old, or 0."""
         self._settings = replace(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
         self._joiner = joiner
-        self._log = log
         self._sessions: dict[tuple[str, bytes], int] = {}
         self._answered: set[int] = set()  # of those sessions
         self._loop = PollLoop()

@@ -248,9 +248,6 @@ class StreamCall(JsonCall):
         super().__init__(*args)
         self.request.on_drain = lambda: self.cut_off(STOPPED)
 
-    def send_headers(self) -> None:
-        """Do nothing: as in etcd, the headers are sent with the first message."""
-
     def send(self, message: Payload) -> None:
         """Send one message."""
         if self.closed:

@@ -23,6 +23,7 @@ from typing import Any, Final, TypeAlias
 from trouped.api.backend import Backend
 from trouped.api.v3.validate import check_txn_request
 from trouped.api.v3.watch import Hub
+from trouped.base.key_names import prefix_end
 from trouped.base.records import frozen
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.etcdpb.rpc_pb2 import (
@@ -277,12 +278,6 @@ def _visible(events: Sequence[Event]) -> list[Event]:
 
 
 # --- building blocks for recipes ----------------------------------------------------------------
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    r"""Return the range end that covers all keys with `prefix`; b"\0" if there is no bound."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else b"\0"
 
 
 def first_created(prefix: bytes) -> RangeRequest:

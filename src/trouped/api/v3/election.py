@@ -20,7 +20,6 @@ from trouped.api.v3.concurrency import (
     Wait,
     first_created,
     if_created,
-    prefix_end,
     read_key,
     session,
     shows_deletion,
@@ -28,6 +27,7 @@ from trouped.api.v3.concurrency import (
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
+from trouped.base.key_names import prefix_end
 from trouped.environment import env
 from trouped.etcdpb.election_pb2 import (
     CampaignRequest,

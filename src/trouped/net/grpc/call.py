@@ -312,16 +312,6 @@ class Call:
         if not connection.dirty:
             connection.mark()
 
-    def send_headers(self) -> None:
-        """Send the response's headers now: some clients wait for them before the first message."""
-        if self.closed or self._headers_sent:
-            return
-        try:
-            self._send_headers()
-        except Http2Error:
-            return
-        self._connection.mark()
-
     def _send_headers(self) -> None:
         if not self._headers_sent:
             self._headers_sent = True

@@ -12,6 +12,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from trouped.base.key_names import prefix_end
 from trouped.kv.errors import EMPTY_KEY, EtcdError
 from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.proxy.grpc.nested_txns import change_txn_response
@@ -29,7 +30,7 @@ class Namespace:
     def interval(self, key: bytes, end: bytes) -> tuple[bytes, bytes]:
         r"""Return a range inside the namespace. An open end (b"\0") stops where the prefix ends."""
         if end == b"\0":
-            end = _prefix_end(self._prefix)
+            end = prefix_end(self._prefix)
         elif end:
             end = self._prefix + end
         return self._prefix + key, end
@@ -111,9 +112,3 @@ def _rewrite(kind: type[Message], change: Callable[[Any], None], data: bytes) ->
     message = kind.FromString(data)
     change(message)
     return message.SerializeToString()
-
-
-def _prefix_end(prefix: bytes) -> bytes:
-    r"""Return the first key after all keys with this prefix, or b"\0" if there is none."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"

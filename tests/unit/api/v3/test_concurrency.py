@@ -18,10 +18,10 @@ from trouped.api.v3.concurrency import (
     RecipeRunner,
     Wait,
     Write,
-    prefix_end,
 )
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
+from trouped.base.key_names import prefix_end
 from trouped.etcdpb import election_pb2 as epb
 from trouped.etcdpb import lock_pb2 as lpb
 from trouped.etcdpb import rpc_pb2 as pb
