@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trouped.actors.messages import Propose
+from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.raft.messages import MsgHeartbeatResp, MsgVote
 from trouped.supervisor.isolate.errors import RequestError, UsageError
@@ -24,6 +25,10 @@ def test_a_request_returns_etcds_response_or_error(isolated_actor, name, have, v
     store.put("a", LARGE)
 
     assert store.request("put", key="a", prev_kv=True).prev_kv.value == LARGE
+    for key in "bcd":
+        store.put(key, LARGE)
+    deleted = store.request("delete_range", key="b", range_end="e", prev_kv=True)
+    assert (deleted.header.revision, [one.value for one in deleted.prev_kvs]) == (7, [LARGE] * 3)
     assert not store.request("txn", compare=[{"key": "a", "version": 1}]).succeeded
     assert store.delete("a").deleted == 1
     with pytest.raises(RequestError, match="future revision") as failure:
@@ -52,6 +57,7 @@ def test_a_raft_node_steps_down_and_needs_two_of_four_peers(isolated_actor):
     m2, m3, *_ = node.peers
     node.lead()
     node.step_down()
+    assert RaftState(node.shm).leader == m2.id
     m2.expect(MsgHeartbeatResp, term=3)
     m2.expect_no(MsgVote, within=5)
     with pytest.raises(UsageError, match="choose from MsgProp"):

@@ -6,9 +6,14 @@ import subprocess
 
 import pytest
 
+from tests.support.observe.fake_member import FakeMember
 from tests.support.plugin.user import run_pytest
-from trouped.pytest_trouped.client import Answer
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.faults.options import InvalidFaultError
+from trouped.pytest_trouped import faults
+from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterError
+from trouped.pytest_trouped.debugger import Debugger
 from trouped.pytest_trouped.member import Member, MemberError
 from trouped.supervisor.isolate.errors import UsageError
 from trouped.supervisor.tree import CORE_ACTORS
@@ -140,3 +145,38 @@ def test_a_cluster_checks_its_members(tmp_path):
     assert str(failure.value) == (
         f"{member.name} had a crash that the test did not inject or await:\nactor crashed: KeyError"
     )
+
+
+def test_only_a_fatal_fault_lets_the_supervisor_give_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(faults, "inject", lambda *_, **__: {"id": "1"})
+    monkeypatch.setattr(Member, "view", FakeMember(tmp_path).view())
+    member = Member(tmp_path)
+    member.log_path.write_text("actor ended too often, stopping the member\n")
+
+    with pytest.raises(InvalidFaultError, match=r"^lessor receives no Apply;"):
+        member.faults.crash("lessor", message="Apply")
+    with pytest.raises(InvalidFaultError, match=r"^lessor sends raft-node no LeaseTold;"):
+        member.faults.drop("lessor", "raft-node", message="LeaseTold")
+    with pytest.raises(AssertionError, match="stopping the member"):
+        member.check()
+    member.faults.kill("lessor")
+    member.check()
+
+
+def test_a_client_refuses_the_wrong_types_and_forgets_an_awaited_failure(tmp_path):
+    with Client(f"unix:{tmp_path}/absent") as client:
+        with pytest.raises(UsageError, match=r"^no unary call takes a WatchRequest;"):
+            client.begin(pb.WatchRequest())
+        with pytest.raises(UsageError, match="is a PutResponse, not a RangeResponse"):
+            client.call(pb.PutRequest(), pb.RangeResponse)
+        assert not client.begin(pb.PutRequest())()
+        client.check()
+
+
+@pytest.mark.parametrize("wait", ["wait_suspended", "fatal_messages", "incarnation"])
+def test_no_wait_begins_for_an_unknown_actor(tmp_path, wait):
+    view = FakeMember(tmp_path).view()
+    owner = faults.Faults(view) if wait == "incarnation" else Debugger(view)
+
+    with pytest.raises(UsageError, match=r"^there is no actor 'raft'; choose from root, applier"):
+        getattr(owner, wait)("raft")

@@ -13,7 +13,7 @@ import pytest
 from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
 from trouped.actors.messages import AppliedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
-from trouped.observe.recorder import recorder
+from trouped.observe.recorder import RECENT_MAX, recent, recorder
 from trouped.raft.messages import MsgAppResp, MsgHeartbeat
 from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
 from trouped.transport.shm.recorder import HEADER, Kind, Recorder, records
@@ -263,3 +263,23 @@ def test_quantiles_are_interpolated_in_powers_of_two() -> None:
     assert 1 << 20 <= (quantile(counts, 1.0) or 0) <= 1 << 21
     assert quantile([0] * BUCKETS, 0.5) is None
     assert Durations((0, 3), 3).since(Durations((0, 1), 1)) == Durations((0, 2), 2)
+
+
+def test_recent_messages_are_the_last_of_each_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+    def row(kind: str, ts: float, direction: str = "in", **more: object) -> dict[str, object]:
+        found = {"type": kind, "ts": ts, "direction": direction, "peer": "m2", "operations": []}
+        return found | more
+
+    rows = [row("MsgApp", 90, term=2, index=7), row("Propose", 95, operations=["Put", "Txn"])]
+    rows += [row("MsgApp", 98.76543, term=2, index=8), row("Tick", 99, "local"), row("Grant", 101)]
+    monkeypatch.setattr("trouped.observe.recorder.recorder", lambda *_: rows)
+    monkeypatch.setattr(time, "time", lambda: 100.0)
+    fields = itemgetter("summary", "age_seconds", "count", "direction", "peer")
+
+    assert [*map(fields, recent(None, "raft-node"))] == [
+        ("Propose: Put, Txn", 5, 1, "in", "m2"),
+        ("MsgApp (term 2, index 8)", 1.235, 2, "in", "m2"),
+        ("Grant", 0, 1, "in", "m2"),
+    ]
+    rows[:] = [row(f"Kind{number}", number) for number in range(RECENT_MAX + 1)]
+    assert recent(None, "raft-node")[0]["summary"] == "Kind1"

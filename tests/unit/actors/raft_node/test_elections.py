@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.layout import RaftMetric
-from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
+from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections, hand_over
 from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.shared.peer_status import PeerStatus
@@ -324,3 +324,28 @@ def test_a_round_of_a_term_that_is_over_gives_no_grant() -> None:
 
     assert granting.ended(8).deadline_ns == 0
     assert granting.answered(context, 8, 50) is None
+
+
+@pytest.mark.parametrize(
+    ("matches", "applied", "since", "successor"),
+    [
+        ({2: 4, 3: 5}, {2: 4, 3: 0}, {2: 1, 3: 2}, 3),
+        ({2: 5, 3: 9}, {2: 4, 3: 3}, {2: 2, 3: 1}, 2),  # entries after the commit do not count
+        ({2: 5, 3: 5}, {2: 4, 3: 4}, {2: 1, 3: 2}, 2),
+        ({2: 5, 3: 1}, {2: 4, 3: 0}, {1: 1, 3: 2}, 3),
+        ({2: 5, 3: 5}, {2: 4, 3: 4}, {1: 1}, 0),
+    ],
+)
+def test_a_leader_hands_over_to_the_most_current_connected_voter(
+    matches: dict[int, int], applied: dict[int, int], since: dict[int, int], successor: int
+) -> None:
+    node = follower()
+    node.raft.log.committed = 5
+    for member, match in matches.items():
+        node.raft.tracker.progress[member].match = match
+    transfers: list[int] = []
+    leader: Any = SimpleNamespace(raft=node.raft, transfer_leader=transfers.append)
+    peers: Any = SimpleNamespace(active_since=lambda: since, index_of=applied.get)
+
+    assert hand_over(leader, peers) == successor
+    assert transfers == [successor] * bool(successor)

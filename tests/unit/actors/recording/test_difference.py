@@ -9,6 +9,8 @@ from trouped.actors.messages import AppliedTo, Apply
 from trouped.actors.recording.difference import INPUT_CHARACTERS, Inputs, describe
 from trouped.actors.recording.records import pack
 from trouped.actors.wire import codec
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.batch import Op, encode_batch
 from trouped.transport.local.mailbox import Flush
 
 ROW = [b"a", 5, 2, 0xAB, b"blue", 4, 0xC]
@@ -85,6 +87,13 @@ def test_entries_without_requests_are_only_numbered():
         "input:    step 1 (Apply) entry 4",
         "input:    step 1 (Apply) entry 5",
     ]
+
+
+def test_a_request_with_a_secret_is_only_numbered():
+    request = pb.AuthUserAddRequest(name="app", password="secret").SerializeToString()
+    data = encode_batch(7, 1, 1, bytes([Op.AUTH]), [request], [("root", 1)])
+
+    assert inputs(Apply(0, 4, [1], [0], [data])).lines(None) == ["input:    step 1 (Apply) entry 4"]
 
 
 def test_inputs_are_cut_in_number_and_length():

@@ -276,3 +276,17 @@ def test_a_lost_report_counts_until_a_later_one_is_echoed() -> None:
     for _ in range(2):
         trips.echoed(3.0, 4.0)
     assert trips.seconds(8.0) == 2.0
+
+
+def test_writes_and_padded_reports_have_a_mean_of_their_own() -> None:
+    link = RoundTrips(1.0)
+    link.replicated(0.0, 3.0, 0)
+    assert link.seconds(0) == 3
+
+    link.replicated(0.5, 0.0, 0)
+    link.replicated(0.0, 0.0, 0)
+    link.sent(1, is_padded=True)
+    link.echoed(1, 2.5)
+    link.sent(3, is_padded=False)
+    link.echoed(3, 3.25)
+    assert [link.seconds(now) for now in (4, 11, 13)] == [1, 1.5, 0]

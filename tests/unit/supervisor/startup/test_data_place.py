@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trouped.base.image import IN_CONTAINER
+from trouped.base.image import IN_CONTAINER, TEMPORARY_DATA
 from trouped.base.start_error import StartError
 from trouped.supervisor import volumes
 from trouped.supervisor.startup.file_access import check_access
@@ -30,10 +30,17 @@ def mount(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("mounted", "reason"),
     [
-        (("data", "/", "tmpfs"), "in memory"),
-        (("data", f"/docker/volumes/{'a' * 64}/_data"), "anonymous volume"),
-        (("data", "/pods/1/volumes/kubernetes.io~empty-dir/data"), "emptyDir"),
-        (("other",), "on no volume"),
+        (("data", "/", "tmpfs"), "in memory (tmpfs)"),
+        (("data", "/", "ramfs"), "in memory (ramfs)"),
+        (
+            ("data", f"/docker/volumes/{'a' * 64}/_data"),
+            "on an anonymous volume, which a new container does not get",
+        ),
+        (
+            ("data", "/pods/1/volumes/kubernetes.io~empty-dir/data"),
+            "on an emptyDir, which is deleted with the pod",
+        ),
+        (("other",), "on no volume, and is deleted with the container"),
     ],
 )
 def test_data_that_will_not_last_is_recognised(mount, monkeypatch, mounted, reason):
@@ -42,7 +49,9 @@ def test_data_that_will_not_last_is_recognised(mount, monkeypatch, mounted, reas
     assert not volumes.volatility("data/m1", "")
 
     mount(*mounted)
-    assert reason in volumes.volatility("data/m1", "")
+    assert volumes.volatility("", "data/m1") == f"{os.getcwd()}/data/m1 is {reason}"
+    monkeypatch.setenv(TEMPORARY_DATA, "true")
+    assert volumes.volatility("data/m1") == ""
 
 
 def test_only_unusable_data_stops_a_start(tmp_path, monkeypatch):
