@@ -38,7 +38,6 @@ class CgroupUsage:
     cpu_periods: int = 0
     """The scheduling periods in which the cgroup that has the lowest CPU limit wanted to run."""
     cpu_throttled_periods: int = 0
-    cpu_throttled_seconds: float = 0.0
 
 
 class Cgroup:
@@ -69,8 +68,6 @@ class Cgroup:
             cpu_limit_cores=float(cores),
             cpu_periods=cpu.get("nr_periods", 0),
             cpu_throttled_periods=cpu.get("nr_throttled", 0),
-            cpu_throttled_seconds=cpu.get("throttled_usec", 0) / 1e6
-            + cpu.get("throttled_time", 0) / 1e9,
         )
 
     def oom_kills(self) -> int:

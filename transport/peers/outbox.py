@@ -61,13 +61,6 @@ class Outbox:
         if self._entries and self._entries[0][0] > latest:
             self._entries = deque((min(at, latest), lane, data) for at, lane, data in self._entries)
 
-    def clear(self) -> list[int]:
-        """Drop all queued entries, and return their lanes (traffic classes)."""
-        dropped = [lane for _, lane, _ in self._entries]
-        self._entries.clear()
-        self.waiting_bytes = 0
-        return dropped
-
     def head(self, now: float, bytes_max: int) -> tuple[int, list[bytes]]:
         """Return (lane, payloads) for the next frame, without removing them from the queue.
 

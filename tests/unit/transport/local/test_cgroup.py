@@ -61,7 +61,6 @@ def test_usage_is_that_of_the_lowest_limit_and_kills_are_the_cgroups_own(
         cpu_limit_cores=0.5,
         cpu_periods=40,
         cpu_throttled_periods=10,
-        cpu_throttled_seconds=1.5,
     )
 
 
