@@ -102,3 +102,12 @@ def test_size_of_a_read_follows_what_its_bytes_cost() -> None:
         sizes.append(socket.read_bytes)
 
     assert sizes == [READ_BYTES_MIN, BUFFER_BYTES]
+
+
+def test_only_short_input_passes_a_queue_and_only_tiny_input_a_spent_slice() -> None:
+    server = Server()
+    Socket(server, b"x" * SLICE_BYTES)
+    assert [Socket(server, b"x" * size).waits for size in (48, 49)] == [False, True]
+
+    server.turns.spent_seconds = 0.0
+    assert [Socket(server, b"x" * size).waits for size in (256, 257)] == [False, True]

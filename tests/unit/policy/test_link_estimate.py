@@ -81,3 +81,36 @@ def test_the_window_grows_after_a_route_has_become_longer_under_load(message_byt
         estimate.delivered(total, 0.0, ping / 2)
 
     assert rate == bytes_per_second
+
+
+def windows(*pings: tuple[float, int]) -> list[int]:
+    """Return the window after each second with this round trip and rate, on a once short link."""
+    estimate, total, found = LinkEstimate(), 1, []
+    for _ in range(6):
+        estimate.answered(0.001)
+    estimate.delivered(total, 0.0, 0)
+    for second, (round_trip, rate) in enumerate(pings, 1):
+        estimate.answered(round_trip)
+        estimate.delivered(total := total + rate, 0.0, second)
+        found.append(estimate.window_bytes)
+    return found
+
+
+LONG, SMALLEST, DOUBLED = (0.4, 500_000), WINDOW_BYTES_MIN, 400_000
+
+
+def test_a_trial_begins_after_two_long_round_trips_and_is_repeated_after_a_pause() -> None:
+    assert windows(*[LONG] * 12) == [SMALLEST, *[DOUBLED] * 4, *[SMALLEST] * 6, DOUBLED]
+
+
+@pytest.mark.parametrize("ping", [(0.15, 500_000), (0.4, 160_000), (2.0, 500_000)])
+def test_a_short_idle_or_stalled_link_gets_no_trial(ping) -> None:
+    assert windows(ping, ping) == [SMALLEST] * 2
+
+
+@pytest.mark.parametrize(
+    ("ping", "window"),
+    [((0.67, 640_000), DOUBLED), ((0.68, 500_000), SMALLEST), ((0.4, 660_000), 660_000)],
+)
+def test_a_trial_ends_with_a_longer_round_trip_or_a_higher_rate(ping, window) -> None:
+    assert windows(LONG, LONG, ping)[-1] == window

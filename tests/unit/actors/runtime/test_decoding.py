@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import msgpack
 import pytest
 
 from trouped.actors.messages import (
@@ -19,7 +20,8 @@ from trouped.actors.messages import (
     SnapshotReceived,
 )
 from trouped.actors.peering.codec import encode_peer
-from trouped.actors.runtime.decoding import ClientCall
+from trouped.actors.runtime.decoding import Action, ClientCall
+from trouped.actors.runtime.leased_keys import PUTS_KEPT, LeasedKeys
 from trouped.actors.runtime.matching import Match, matches_payload
 from trouped.actors.runtime.summaries import branches, summary
 from trouped.actors.snapshotter.peer_messages import Offer, encode
@@ -207,3 +209,35 @@ def test_match(match, sender, message, matches):
 def test_msgsnap_selects_snapshot_traffic_only():
     assert matches_payload({"type": "MsgSnap"}, Lane.SNAPSHOT, b"chunk")
     assert not matches_payload({"type": "MsgSnap"}, Lane.APPEND, encode_peer(APPEND))
+
+
+@pytest.mark.parametrize(
+    ("lease", "text"),
+    [
+        (-(1 << 63), "lease_expire"),
+        ((1 << 63) - 1, "lease_expire"),
+        (1 << 63, "malformed entry"),
+        ("7", "malformed entry"),
+    ],
+)
+def test_an_expiry_needs_a_lease_id_of_64_bits(lease, text):
+    expiry = Op.LEASE_EXPIRE, msgpack.packb([2, lease, 5])
+
+    assert summary(apply(expiry), Detail.NONE) == f"Apply 41: {text}"
+
+
+def test_a_comparison_of_an_unknown_kind_shows_its_key():
+    compares = [{"key": b"a", "target": 9}, {"key": b"b", "result": 9}]
+    txn = Op.TXN, pb.TxnRequest(compare=compares).SerializeToString()
+
+    assert summary(apply(txn), Detail.KEYS) == "Apply 41: if a, if b"
+
+
+def test_only_the_latest_puts_with_a_lease_are_remembered(tmp_path):
+    keys = LeasedKeys(tmp_path, b"/")
+    leases = range(1, PUTS_KEPT + 2)
+    keys.deleted_by([Action("put", b"/%d" % lease, lease=lease) for lease in leases])
+    keys.deleted_by([Action("del", b"/3"), Action("put", b"/4"), Action("get", b"/5")])
+
+    ends = [Action("lease_revoke", lease=lease) for lease in range(1, 6)]
+    assert keys.deleted_by(ends) == {2: b"/2", 5: b"/5"}
