@@ -75,7 +75,7 @@ _DECLARED: Final = {
             "transport": "active_peers standing lowest_release trust peers",
         },
         reads_files="db dispute",
-        writes_files="wal origin* invitation* rolled-back*",
+        writes_files="wal origin* invitation* rolled-back* last-start*",
     ),
     "applier": Contract(
         sends={

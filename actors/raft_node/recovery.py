@@ -43,6 +43,7 @@ from trouped.storage.db.database import exists, snapshot_name
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LogMismatchError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
+from trouped.storage.fs.lineage import check_lineage, extend_lineage
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.errors import WalCorruptError
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
@@ -94,6 +95,8 @@ def recover(
     elif (directory / NEW).exists():
         _finish(directory, files)
     _check_single_log(context, directory, files)
+    if exists(database) and not is_new:
+        check_lineage(database.parent, directory)
 
     def wait(error: Exception) -> None:
         log.error("no space left for the log", error=str(error))
@@ -107,12 +110,16 @@ def recover(
     wal, replay = retry_while_disk_full(opening, wait)
     member_id, cluster_id = msgpack.unpackb(replay.metadata)
     reading = partial(_applied, database, member_id)
-    applied_index, conf_state = retry_while_disk_full(reading, wait)
+    applied_index, term, conf_state = retry_while_disk_full(reading, wait)
     if replay.snapshot.index > applied_index:
         _check_snapshot(database, replay, applied_index)
     if replay.cut_bytes and wal.last_index < applied_index:  # only synced entries are applied
         raise WalCorruptError(directory / wal.segments[-1], 0, "bad last record in the segment")
     stored = stored_state(replay, applied_index, conf_state)
+    if wal.first_index <= applied_index <= wal.last_index and wal.term(applied_index) != term:
+        raise LogMismatchError(f"entry {applied_index} in {directory} is not the applied one")
+    if context.incarnation == 1:  # only now, so that a refused start changes nothing
+        extend_lineage(database.parent, directory, files)
     origin = retry_while_disk_full(partial(recover_origin, context, replay, note_progress), wait)
     log.info(
         "starting local member" if is_new else "restarting local member",
@@ -158,7 +165,7 @@ def _check_unused(database: Path, directory: Path) -> None:
 
     Such a database had a Raft log, which is now in another directory or lost.
     """
-    applied_index, _ = _applied(database, member_id=0)
+    applied_index, _, _ = _applied(database, member_id=0)
     if applied_index:
         raise LogMismatchError(
             f"there is no log in {directory}, but the database has applied up to {applied_index}: "
@@ -273,15 +280,15 @@ def _remove(directory: Path, files: Files) -> None:
     files.remove_directory(directory)
 
 
-def _applied(directory: Path, member_id: int) -> tuple[int, ConfState]:
-    """Return the database's applied index and configuration. May raise MemberRemovedError."""
+def _applied(directory: Path, member_id: int) -> tuple[int, int, ConfState]:
+    """Return the applied index, term and configuration. May raise MemberRemovedError."""
     if not exists(directory):
-        return 0, ConfState()
+        return 0, 0, ConfState()
     reader = Reader(directory)
     try:
         with reader.view() as view:
             if member_id in view.past().removed:
                 raise MemberRemovedError
-            return view.applied_index, view.conf_state
+            return view.applied_index, view.applied_term, view.conf_state
     finally:
         reader.close()

@@ -31,6 +31,7 @@ from trouped.storage.db.database import PAGE_BYTES, create, generation, open_wri
 from trouped.storage.db.page_size import choose_page_bytes
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
+from trouped.storage.fs.lineage import extend_lineage
 from trouped.storage.fs.write_behind import WriteBehind, descriptor_of
 from trouped.storage.wal.log import Wal
 
@@ -90,6 +91,7 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         own += [] if log.exists() else [log]
         _make_raft_log(log, founding, files)
+        extend_lineage(unfinished, log, files)
         sync_ancestors(log, files)
         files.sync_directory(unfinished)
         files.rename(unfinished, data_dir / "member")

@@ -129,7 +129,7 @@ def lock_wal_dir(wal_dir: str) -> int:
     created.
     """
     check_path_length(Path(wal_dir), "wal dir")
-    lock = Path(wal_dir).with_name(f"{Path(wal_dir).name}.lock")
+    lock = Path(f"{Path(wal_dir).absolute()}.lock")
     descriptor = -1
     try:
         lock.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -15,11 +15,12 @@ from urllib.request import urlopen
 import pytest
 
 from tests.support.cluster import Cluster
-from tests.support.cluster_faults.managed import wait_logged
+from tests.support.cluster_faults.managed import exit_code, wait_logged
 from tests.support.space import troupectl
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import DATA_DELETED
 from trouped.pytest_trouped.cluster import ClusterMember
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 
 pytestmark = pytest.mark.e2e
 
@@ -160,3 +161,36 @@ subprocess.run([sys.executable, "-c", {child!r}])
     assert done.stderr.endswith(f"{tmp_path}/data was deleted, moved or replaced while in use\n")
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["old"]
     assert (tmp_path / "data-elsewhere").exists()
+
+
+@pytest.mark.parametrize("other", ["empty start", "restore", "copy of the running member"])
+def test_the_raft_log_of_another_history_is_refused(tmp_path: Path, other: str) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        (member,) = cluster.members
+        data, log = member.data_dir, Path("member/wal")
+        troupectl("snapshot", "save", tmp_path / "backup.db", "--endpoints", member.endpoint)
+        with cluster.frozen(member):
+            shutil.copytree(data, tmp_path / "copy")
+        cluster.client(member).put(b"first", b"")
+        member.terminate()
+        first = data.rename(tmp_path / "first")
+        if other == "restore":
+            troupectl("snapshot", "restore", tmp_path / "backup.db", "--data-dir", data)
+        elif other != "empty start":
+            (tmp_path / "copy").rename(data)
+        if other != "restore":
+            member.start()
+            for _ in range(9):
+                cluster.client(member).put(b"second", b"")
+            member.terminate()
+            data, first = first, data  # a Raft log that is too short would be refused anyway
+
+        shutil.rmtree(data / log)
+        (first / log).rename(data / log)
+        if data != member.data_dir:
+            shutil.rmtree(member.data_dir)
+            data.rename(member.data_dir)
+        member.spawn()
+
+        assert exit_code(member) == STORAGE_EXIT_CODE
+        assert re.search("another history|is not the applied one", member.log)

@@ -274,12 +274,6 @@ class Operator:
         source_place, target_place = self.random.choice(pairs)
         sources, targets = self.some_paths(source_place, target_place)
         self.delete(targets)
-        # A member cannot tell its Raft log from that of another history with the same flags, and
-        # would serve a mixture. The manual therefore forbids combining the two.
-        authors = {self.directories[path].author for path in sources if path in self.directories}
-        others = self.directories.keys() & set(self.paths(target_place))
-        if any(authors - {self.directories[path].author} or None in authors for path in others):
-            self.delete(sorted(others))
         for source, target in zip(sources, targets, strict=True):
             if not (directory := self.directories.get(source)):
                 continue

@@ -48,7 +48,7 @@ def run(arguments: Arguments) -> None:
         OsFiles().sync_directory(target.parent)
     except (OSError, *UNUSABLE) as error:
         user = f"the member's user ({os.geteuid()})"
-        raise CommandError(f"cannot write {target} as {user}: {error}") from None
+        raise CommandError(f"cannot copy the database to {target} as {user}: {error}") from None
     print(f"Snapshot of revision {revision} saved at {target}")
 
 

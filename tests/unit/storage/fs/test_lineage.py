@@ -1,0 +1,36 @@
+"""A Raft log continues only the databases of its own history."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from trouped.storage.fs.failures import LogMismatchError
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.lineage import STARTS, check_lineage, extend_lineage
+
+
+def started(data: Path) -> Path:
+    (data / "wal").mkdir(parents=True, exist_ok=True)
+    check_lineage(data, data / "wal")
+    extend_lineage(data, data / "wal", OsFiles())
+    return data
+
+
+def test_an_older_copy_fits_until_it_has_run_by_itself(tmp_path: Path) -> None:
+    live = started(tmp_path / "live")
+    copy = shutil.copytree(live, tmp_path / "copy")
+    check_lineage(copy, started(live) / "wal")
+
+    with pytest.raises(LogMismatchError, match="another history"):
+        check_lineage(started(copy), live / "wal")
+
+
+def test_segments_that_were_moved_without_the_list_still_fit_older_copies(tmp_path: Path) -> None:
+    live = started(tmp_path / "live")
+    copy = shutil.copytree(live, tmp_path / "copy")
+    (live / "wal" / STARTS).unlink()
+
+    check_lineage(copy, started(live) / "wal")
