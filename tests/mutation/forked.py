@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import os
 import resource
+import select
 import signal
 import tempfile
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import zip_longest
-from typing import Any
+from typing import IO, Any
 
 import pytest
 from _pytest.runner import runtestprotocol
@@ -37,12 +38,22 @@ def in_child(generator: Iterator[Any]) -> list[Any]:
             finally:
                 traceback.print_exc()
                 os._exit(BROKEN_STATUS)
+        _kill_if_silent(pid, file)
         status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         _end_orphans()
         if status == BROKEN_STATUS:
             raise RuntimeError("the child process failed outside a test; see its traceback")
         file.seek(0)
         return [json.loads(line) for line in file]
+
+
+def _kill_if_silent(pid: int, output: IO[str]) -> None:
+    """Back up the child's alarm, which the product ignores if a test runs it in that process."""
+    descriptor, size = os.pidfd_open(pid), 0
+    while not select.select([descriptor], [], [], BLOCKED_SECONDS)[0]:
+        if size == (size := os.fstat(output.fileno()).st_size):
+            os.kill(pid, signal.SIGKILL)
+    os.close(descriptor)
 
 
 def _end_orphans() -> None:
