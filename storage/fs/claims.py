@@ -17,6 +17,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.storage.fs.factory import default_files
+
 CLAIMS_VARIABLE: Final = "TROUPED_CLAIMED_DIRECTORIES"
 DELETED_EXIT_CODE: Final = 66  # EX_NOINPUT
 """The exit code of an actor that has met a DeletedError."""
@@ -37,7 +39,8 @@ class DeletedError(OSError):
 
 def claim(directory: Path) -> None:
     """Claim a directory for the life of this process, creating it if needed. Raises OSError."""
-    directory.mkdir(mode=0o700, exist_ok=True)
+    if not directory.exists():
+        default_files().make_directory(directory)
     # The descriptor stays open, so that no other directory can get this inode number.
     found = os.fstat(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))
     if not _claims:

@@ -69,6 +69,7 @@ troupectl snapshot save /tmp/a.db
 troupectl snapshot status /tmp/a.db
 troupectl snapshot hashkv /tmp/a.db
 troupectl snapshot version
+troupectl snapshot rescue /tmp/b.db 2>&1 | grep 'no deleted database'
 troupectl usage /tmp/a.db | grep /data/
 troupectl snapshot restore /tmp/a.db --data-dir=/tmp/a.etcd && rm /tmp/a.db
 troupectl defrag --data-dir=/tmp/a.etcd

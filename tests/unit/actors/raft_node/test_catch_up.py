@@ -79,7 +79,8 @@ def test_the_leader_holds_only_a_step_of_the_entries_that_it_reads_back(absence,
 
 def test_a_restarted_follower_serves_its_retained_segments_as_leader(absence, monkeypatch):
     bench, old = absence.bench, absence.follower
-    database = old.applied_index, old.log.snapshot.metadata.conf_state
+    index = old.applied_index
+    database = index, old.log.term(index), old.log.snapshot.metadata.conf_state
     monkeypatch.setattr(recovery, "_applied", lambda *_: database)
     bench.nodes.pop(old.id).kill()
     new = bench.nodes[old.id] = Node(old.folder, old.name, 2)

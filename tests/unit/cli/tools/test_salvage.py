@@ -107,7 +107,7 @@ def test_database_file_is_restored(truth, capsys, has_wal):
     assert run(RESTORE) == 0
     assert f"restoring revision {revision} " in capsys.readouterr().err
     assert files_in(Path("m")) == before
-    assert sorted(os.listdir("new/member")) == ["db", "wal"]
+    assert sorted(os.listdir("new/member")) == ["db", "last-start", "wal"]
     with closing(SqliteStore(open_writer(Path("new/member/db").absolute()))) as store:
         restored = content_of(store)
     assert restored.keys_at() == truth.keys_at(revision)
