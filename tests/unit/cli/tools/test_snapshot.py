@@ -153,7 +153,7 @@ def test_raft_log_can_be_restored_to_its_own_directory(file: str) -> None:
     assert run(["restore", file, f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) == 0
 
     assert sorted(path.suffix or path.name for path in wal_dir.iterdir()) == [".wal", "starts"]
-    assert [path.name for path in (data_dir / "member").iterdir()] == ["db"]
+    assert {path.name for path in (data_dir / "member").iterdir()} == {"db", "last-start"}
 
 
 def test_the_hash_of_keys_is_printed_as_by_etcdutl(
