@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 
 import pytest
@@ -9,11 +10,19 @@ import pytest
 from trouped.actors import messages as m
 from trouped.actors.metrics.layout import RaftMetric
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import NO_LEADER
 from trouped.observe.member_view import ObserveError
 from trouped.raft.messages import MsgHeartbeat, MsgVote, MsgVoteResp
-from trouped.supervisor.isolate.errors import ExpectationError, UsageError, check_among
+from trouped.supervisor.isolate import stub_peer
+from trouped.supervisor.isolate.errors import (
+    ExpectationError,
+    RequestError,
+    UsageError,
+    check_among,
+)
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 from trouped.supervisor.isolate.patterns import MessagePattern, RequestPattern
+from trouped.supervisor.isolate.requests import raise_failure
 
 MISTAKES = {
     ("lessor", 0): {
@@ -184,3 +193,38 @@ def test_a_peer_can_refuse_its_vote_and_acknowledges_only_a_leader(isolated_acto
     assert refusal(ExpectationError, m3.expect_no, MsgHeartbeat, within=1).startswith(
         "raft-node has sent MsgHeartbeat: MsgHeartbeat("
     )
+
+
+def test_only_a_negative_result_is_a_failure():
+    raise_failure(0)
+
+    assert refusal(RequestError, raise_failure, -NO_LEADER.number) == (
+        "the request has failed: etcdserver: no leader"
+    )
+
+
+def test_a_call_says_what_it_has_waited_for(isolated_actor):
+    gateway = isolated_actor("gateway-0", virtual_time=True)
+    gateway.answers(m.Propose, lambda _: None)
+    gateway.lead()
+    assert refusal(ExpectationError, gateway.call, pb.StatusRequest()) == (
+        "gateway-0 has not begun to serve in 15 s"
+    )
+
+    gateway = isolated_actor("gateway-0", virtual_time=True)
+    gateway.lead()
+    assert refusal(ExpectationError, gateway.call, pb.PutRequest(key=b"a"), 0.1) == (
+        "gateway-0 has not answered the call in 0.1 s"
+    )
+
+
+def test_a_peer_refuses_a_damaged_snapshot(isolated_actor, monkeypatch):
+    def receive():
+        return isolated_actor("snapshotter", peers=1, virtual_time=True).peers[0].receive_snapshot()
+
+    monkeypatch.setattr(stub_peer, "sha256", lambda _: hashlib.sha256(b"other data"))
+    assert refusal(ExpectationError, receive) == (
+        "the snapshot does not have the checksum that was offered"
+    )
+    monkeypatch.setattr(stub_peer.transfer, "is_valid_chunk", lambda *_: False)
+    assert refusal(ExpectationError, receive) == "the snapshot's chunk at 0 is damaged"

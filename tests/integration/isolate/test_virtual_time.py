@@ -162,6 +162,7 @@ def test_the_failure_hook_gets_the_error_and_cannot_replace_it(isolated_actor):
 
     assert errors == [KeyError]
     assert "KeyError: 'first'" in lessor.log()
+    assert '"on_failure has failed too","error":"ValueError(\'second\')' in lessor.log(100)
 
 
 def test_a_local_class_needs_virtual_time(isolated_actor):

@@ -102,6 +102,18 @@ def test_proposal_without_requests_is_not_timed_until_the_next_write(trace: Reco
     assert monitor.take_answered() == []
 
 
+@pytest.mark.parametrize(("items", "counted"), [(0, 1), (1, 1), (3, 3)])
+def test_an_answered_batch_counts_its_requests(
+    trace: RecordWriter, items: int, counted: int
+) -> None:
+    monitor = slow(trace, 0.3)
+    trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9, items=items)
+    trace.handled("gateway-0", "applier", Applied, 5, 41, 3, wait=1)
+    monitor.poll(1.0)
+
+    assert [answered.requests for answered in monitor.take_answered()] == [counted]
+
+
 def test_retried_request_is_timed_from_its_first_attempt(trace: RecordWriter) -> None:
     monitor = slow(trace, 0.3)
     put(trace, applier_waits=400, again=350)

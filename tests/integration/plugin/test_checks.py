@@ -173,10 +173,12 @@ def test_a_client_refuses_the_wrong_types_and_forgets_an_awaited_failure(tmp_pat
         client.check()
 
 
-@pytest.mark.parametrize("wait", ["wait_suspended", "fatal_messages", "incarnation"])
+@pytest.mark.parametrize(
+    "wait", ["wait_suspended", "fatal_messages", "incarnation", "wait_restarted"]
+)
 def test_no_wait_begins_for_an_unknown_actor(tmp_path, wait):
     view = FakeMember(tmp_path).view()
-    owner = faults.Faults(view) if wait == "incarnation" else Debugger(view)
+    owner = faults.Faults(view) if hasattr(faults.Faults, wait) else Debugger(view)
 
     with pytest.raises(UsageError, match=r"^there is no actor 'raft'; choose from root, applier"):
-        getattr(owner, wait)("raft")
+        getattr(owner, wait)("raft", *[0] * (wait == "wait_restarted"))

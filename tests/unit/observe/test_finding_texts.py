@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from tests.support.observe.figures import Figures
-from trouped.observe.health import configuration, storage
+from trouped.observe.health import configuration, processes, storage
 from trouped.observe.health.members import Member
 from trouped.observe.vitals import ERRORS_MAX, client_errors
 
@@ -87,3 +87,16 @@ def test_the_errors_of_all_gateways_are_added_and_the_most_persistent_come_first
     assert [*steady.values()] == ["Put", "Internal", "bad", "steady", 4, 2]
     assert [one["client"] for one in others] == ["burst", "rare"]
     assert len(client_errors([many])) == ERRORS_MAX
+
+
+def test_an_actor_that_is_stuck_in_an_injected_fault_needs_healing():
+    three = Figures()
+    three.actor("m2", "applier").update(doing="Apply", doing_seconds=60)
+    three.vitals("m2")["faults"] = [{"id": "1", "verb": "hang", "target": "applier", "hits": 1}]
+
+    assert {
+        one.remedy for rules in (processes, configuration) for one in rules.check(member(three))
+    } == {
+        "Run `troupectl heal` there, because this actor has an injected fault.",
+        "Run `troupectl heal` there, or wait for the faults to end.",
+    }

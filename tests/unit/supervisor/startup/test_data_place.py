@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+from errno import EACCES, EIO
 from types import SimpleNamespace
 
 import pytest
 
 from trouped.base.image import IN_CONTAINER, TEMPORARY_DATA
 from trouped.base.start_error import StartError
+from trouped.storage.fs.quarantine import Cause
 from trouped.supervisor import volumes
-from trouped.supervisor.startup.file_access import check_access
+from trouped.supervisor.startup.container import warn_if_volatile
+from trouped.supervisor.startup.file_access import check_access, start_error
+from trouped.supervisor.startup.quarantine import secure_record
 
 SINK = SimpleNamespace(log=lambda *_, **__: None)
 
@@ -66,3 +70,45 @@ def test_only_unusable_data_stops_a_start(tmp_path, monkeypatch):
     with pytest.raises(StartError, match=r"db\.0-0: permission denied") as refusal:
         check_access(tmp_path, tmp_path / "wal", SINK)
     assert "chown" in refusal.value.advice
+
+
+@pytest.fixture
+def sink():
+    lines = []
+    return SimpleNamespace(lines=lines, log=lambda *head, **fields: lines.append((*head, fields)))
+
+
+def test_a_deleted_hint_and_volatile_data_are_logged(tmp_path, mount, monkeypatch, sink):
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: path.is_dir())
+    (hint := tmp_path / "scrub").touch()
+    mount("wal", "/", "tmpfs")
+
+    check_access(tmp_path, tmp_path / "wal", sink)
+    warn_if_volatile(SimpleNamespace(data_dir="", wal_dir="wal"), sink)
+
+    reason = f"{tmp_path}/wal is in memory (tmpfs)"
+    advice = "mount a persistent volume there, or choose another --data-dir"
+    assert sink.lines == [
+        ("warn", "deleted a hint file that this user cannot use", {"path": str(hint)}),
+        ("warn", "the data will not outlive this member", {"reason": reason, "advice": advice}),
+    ]
+
+
+def test_only_a_denied_permission_has_a_remedy():
+    denied, broken = (start_error(OSError(number, "Failed", "db")) for number in (EACCES, EIO))
+    user = f"{os.geteuid()}:{os.getegid()}"
+
+    assert (str(broken), broken.advice) == ("db: failed", "")
+    assert broken.msg == "cannot use a file that the member needs"
+    assert f"`chown -R {user}` it; in Kubernetes, set `fsGroup: {os.getegid()}`" in denied.advice
+
+
+def test_an_unreadable_record_of_wrong_data_is_logged(tmp_path, sink):
+    config = SimpleNamespace(member_dir=tmp_path)
+    assert not secure_record(config, sink)
+    (record := tmp_path / next(iter(Cause))).symlink_to(record)
+
+    assert not secure_record(config, sink)
+    ((level, text, fields),) = sink.lines
+    assert (level, text) == ("error", "cannot read or write the record of wrong data")
+    assert str(record) in fields["error"]

@@ -1,0 +1,38 @@
+"""`snapshot rescue` writes no file unless it has the whole database."""
+
+from __future__ import annotations
+
+import os
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.observe.fake_member import FakeMember
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.tools import rescue
+from trouped.transport.shm.table import Cell
+
+HELD = {"links": ["absent", "absent-wal"]}
+CLOSING = "the member is still closing its database; try again in a moment$"
+
+
+@pytest.mark.parametrize(
+    ("answer", "running", "error"),
+    [
+        (None, "root", "the member's supervisor does not answer$"),
+        ({}, "applier", "the member holds no deleted database. .* use `snapshot save`$"),
+        (HELD, "applier", CLOSING),
+        (HELD, "snapshotter", CLOSING),
+        (HELD, "root", rf"cannot copy the database to .*saved as .*\({os.geteuid()}\): .*absent"),
+    ],
+)
+def test_a_refusal_names_its_cause(tmp_path, monkeypatch, answer, running, error):
+    member = FakeMember(tmp_path, ("root", "applier", "snapshotter"))
+    member.shm.set(running, Cell.PID, 1)
+    monkeypatch.setattr(rescue, "local_member", lambda _: nullcontext(member.view()))
+    monkeypatch.setattr(rescue, "ask_actor", lambda *_: answer)
+
+    with pytest.raises(CommandError, match=f"^{error}"):
+        rescue.run(SimpleNamespace(positional=[tmp_path / "saved"]))
+    assert not [*tmp_path.glob("saved*")]
