@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 from tests.support.actors.shm import make_shm
+from tests.support.observe.fake_member import LogFile
 from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric
 from trouped.actors.raft_node.faulty_connections import FaultyConnections
-from trouped.actors.raft_node.peer_connections import PeerConnections
+from trouped.actors.raft_node.peer_connections import STRANGER, PeerConnections
 from trouped.transport.local import fault_ledger
 from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.local.log import Logger
@@ -226,3 +227,13 @@ def test_counter_rows_of_former_members_are_reused(pair: Pair) -> None:
     assert list(first.direct._counters) == [2, member]
     first.members = {1}
     first.direct.tick(time.monotonic())  # connections of who has no figures any more end, too
+
+
+def test_a_connection_from_a_stranger_is_logged(tmp_path: Path, pair: Pair) -> None:
+    first, second = pair.nodes
+    second.members, second.log = {2}, (log := LogFile(tmp_path))
+
+    first.direct.set_addresses([second.peer_address], time.monotonic())
+    pair.run(log.lines)
+
+    assert log.lines()[0]["error"] == STRANGER

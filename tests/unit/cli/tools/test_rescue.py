@@ -36,3 +36,16 @@ def test_a_refusal_names_its_cause(tmp_path, monkeypatch, answer, running, error
     with pytest.raises(CommandError, match=f"^{error}"):
         rescue.run(SimpleNamespace(positional=[tmp_path / "saved"]))
     assert not [*tmp_path.glob("saved*")]
+
+
+def test_the_whole_backup_is_synced_before_it_gets_its_name(tmp_path, monkeypatch):
+    target, synced = tmp_path / "saved", []
+    monkeypatch.setattr(rescue, "_held_links", lambda _: [__file__] * 2)
+    monkeypatch.setattr(rescue, "dump", lambda _, file: (7, file.write(b"backup")))
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.fstat(fd), target.exists())))
+
+    rescue.run(SimpleNamespace(positional=[target]))
+
+    (file, was_named), (directory, is_named) = synced
+    assert (file.st_size, was_named) == (len(b"backup"), False)
+    assert (directory.st_ino, is_named) == (tmp_path.stat().st_ino, True)

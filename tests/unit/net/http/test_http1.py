@@ -736,3 +736,14 @@ def test_a_large_body_is_not_read_while_another_has_the_budget(disconnects: bool
     assert second.connection.reading
     assert body_of(second.send(half)) == 2 * half
     assert second.connection.wake_at == second.clock.now + Limits().http1_idle_timeout
+
+
+def test_a_body_of_unknown_length_needs_the_budget_for_the_largest() -> None:
+    budget, half = uncongested_budget(300_000), bytes(100_000)
+    first, second = Site(upload_budget=budget), Site(upload_budget=budget)
+    head = b"POST /echo HTTP/1.1\r\nHost: x\r\n"
+
+    first.send(head + b"Content-Length: 200000\r\n\r\n" + half)
+    second.send(head + b"Transfer-Encoding: chunked\r\n\r\nfffff\r\n" + half)
+
+    assert (first.connection.reading, second.connection.reading) == (True, False)
