@@ -28,7 +28,7 @@ class OomKill:
 
     is_certain: bool
     limit_bytes: int
-    """The member's memory limit, or 0 without one."""
+    """The memory limit at which the kernel kills the member's processes, or 0 without one."""
 
     @property
     def advice(self) -> str:
@@ -87,7 +87,7 @@ class OomKills:
         new, self._settled = kills - self._settled, kills
         if new <= 0:  # it falls if the member is moved to another cgroup
             return
-        kill = OomKill(len(dying) <= new, self._cgroup.read().memory_limit_bytes)
+        kill = OomKill(len(dying) <= new, self._cgroup.read().oom_limit_bytes)
         self._victims |= dict.fromkeys(dying, kill)
         if others := new - len(dying) if kill.is_certain else new:
             self._others_killed(others, kill)

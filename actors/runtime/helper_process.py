@@ -54,6 +54,6 @@ def memory_note(process: Popen[bytes]) -> str:
     usage = _CGROUP.read()
     if usage.oom_kills <= _OOM_KILLS_AT_START.get(process, usage.oom_kills):
         return ""
-    limit = usage.memory_limit_bytes
+    limit = usage.oom_limit_bytes
     advice = f"; raise the memory limit of {units.size(limit)}" if limit else ""
     return f" (the kernel killed a process for lack of memory while it ran{advice})"

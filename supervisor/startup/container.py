@@ -104,7 +104,7 @@ def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) ->
         fewer = ", or lower --gateways" if config.gateways > 1 else ""
         sink.log(
             "warn",
-            "too little memory: under load, the kernel will kill this member's processes",
+            "too little memory: under load, the kernel will kill or throttle this member",
             memory=units.size(memory_bytes),
             advice=f"raise the memory limit to at least {units.size(needed)}{fewer}",
         )

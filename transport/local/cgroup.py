@@ -4,6 +4,9 @@ A container sees the cores and memory of the whole host. Its real limits are set
 in that cgroup's ancestors (as far as they are mounted), and the lowest one applies. Both cgroup
 versions are read, even when mounted together: v1 has one hierarchy per controller, and v2 has a
 single hierarchy. A missing or unreadable file means that there is no limit.
+
+v2's `memory.high` is a memory limit too. Above it the kernel kills nothing, but it throttles the
+processes so hard that they miss their deadlines.
 """
 
 from __future__ import annotations
@@ -25,7 +28,9 @@ class CgroupUsage:
     """A cgroup's limits and counters at one moment. The counters run from the cgroup's creation."""
 
     memory_limit_bytes: int = 0
-    """0 without a limit."""
+    """The lowest limit, whether the kernel kills or throttles at it; 0 without one."""
+    oom_limit_bytes: int = 0
+    """The lowest limit at which the kernel kills; 0 without one."""
     memory_used_bytes: int = 0
     """The memory that the kernel cannot reclaim, in the cgroup that has the lowest limit.
 
@@ -55,14 +60,16 @@ class Cgroup:
         self._cpu: list[Path] = []
 
     def read(self) -> CgroupUsage:
-        """Return the current limits and counters. This reads about ten small files."""
+        """Return the current limits and counters. This reads about twenty small files."""
         self._find_directories()
         limit, limited = _lowest({path: _memory_limit(path) for path in self._memory})
+        oom_limit, _ = _lowest({path: _oom_limit(path) for path in self._memory})
         cores, throttled = _lowest({path: _cpu_limit(path) for path in self._cpu})
         own = self._memory[-1] if self._memory else None
         cpu = _counters(throttled / "cpu.stat") if throttled else {}
         return CgroupUsage(
             memory_limit_bytes=int(limit),
+            oom_limit_bytes=int(oom_limit),
             memory_used_bytes=_memory_used(limited or own) if own else 0,
             oom_kills=_oom_kills(own) if own else 0,
             cpu_limit_cores=float(cores),
@@ -108,6 +115,10 @@ def _lowest(limits: dict[Path, float]) -> tuple[float, Path | None]:
 
 
 def _memory_limit(directory: Path) -> int:
+    return min(filter(None, (_oom_limit(directory), _number(directory / "memory.high"))), default=0)
+
+
+def _oom_limit(directory: Path) -> int:
     limit = _number(directory / "memory.max") or _number(directory / "memory.limit_in_bytes")
     return limit if limit < _UNLIMITED else 0
 

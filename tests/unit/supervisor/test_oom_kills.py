@@ -28,6 +28,7 @@ class Kernel:
         self.others: list[int] = []
         files = {"proc/self/cgroup": "0::/\n", "proc/self/mountinfo": V2.format(top="/")}
         write_files(root, files | {"sys/fs/cgroup/memory.max": f"{128 << 20}\n"})
+        write_files(root, {"sys/fs/cgroup/memory.high": f"{100 << 20}\n"})  # never causes a kill
         self.oom_kill()
         self.kills = OomKills(
             Cgroup(root=root), lambda: self.children, lambda count, _: self.others.append(count)

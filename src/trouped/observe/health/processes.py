@@ -305,7 +305,7 @@ def _limits(member: Member) -> Iterator[Finding]:
             Severity.WARNING,
             name,
             brief="memory low",
-            effect=f"The kernel may kill {name}'s actors, which breaks connections",
+            effect=f"The kernel may kill or throttle {name}'s actors, which breaks connections",
             cause=f"{name} uses {size(used)} of its memory limit of {size(limit)}",
             remedy=_MORE_MEMORY,
         )

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cgroups import V1, V2, new_cgroup, write_files
-from trouped.transport.local.cgroup import Cgroup, CgroupUsage
+from trouped.transport.local.cgroup import Cgroup, CgroupUsage, usable_memory_bytes
 
 MIB = 1 << 20
 POD = "sys/fs/cgroup/pod"
@@ -56,6 +56,7 @@ def test_usage_is_that_of_the_lowest_limit_and_kills_are_the_cgroups_own(
 ) -> None:
     assert Cgroup(7, write_files(tmp_path, files)).read() == CgroupUsage(
         memory_limit_bytes=512 * MIB,
+        oom_limit_bytes=512 * MIB,
         memory_used_bytes=100 * MIB,
         oom_kills=3,
         cpu_limit_cores=0.5,
@@ -72,7 +73,28 @@ def test_changed_limits_and_a_moved_process_are_noticed(tmp_path: Path) -> None:
     assert cgroup.read() == CgroupUsage(memory_used_bytes=50 * MIB, oom_kills=3)
 
     write_files(tmp_path, {"proc/7/cgroup": "0::/pod/other\n", f"{POD}/other/memory.max": "4096\n"})
-    assert cgroup.read() == CgroupUsage(memory_limit_bytes=4096)
+    assert cgroup.read() == CgroupUsage(memory_limit_bytes=4096, oom_limit_bytes=4096)
+
+
+@pytest.mark.parametrize(
+    ("file", "value", "limit", "used"),
+    [
+        ("memory.high", 400 * MIB, 400 * MIB, 100 * MIB),
+        ("member/memory.high", 400 * MIB, 400 * MIB, 50 * MIB),
+        ("memory.high", 600 * MIB, 512 * MIB, 100 * MIB),
+        ("member/memory.high", "max", 512 * MIB, 100 * MIB),
+    ],
+)
+def test_memory_high_is_a_limit_at_which_nothing_is_killed(
+    tmp_path: Path, file: str, value: object, limit: int, used: int
+) -> None:
+    own = {"proc/self/cgroup": VERSION_2["proc/7/cgroup"], f"{POD}/{file}": f"{value}\n"}
+    root = write_files(tmp_path, VERSION_2 | own)
+
+    usage = Cgroup(7, root).read()
+
+    assert (usable_memory_bytes(root), usage.memory_used_bytes) == (limit, used)
+    assert usage.oom_limit_bytes == 512 * MIB
 
 
 def test_a_process_that_has_exited_has_no_figures(tmp_path: Path) -> None:
