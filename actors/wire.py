@@ -3,18 +3,16 @@
 A tag identifies a message's class on the wire, so a tag must never be reused. Two actors that
 exchange messages are *neighbours*. The one-way stream from one actor to another is an *edge*.
 
-Every edge has a bounded queue, and a message is dropped if the queue is full. An edge's messages
-are numbered, so the receiver detects a drop as a gap in the numbers. The edges deal with a full
-queue as follows:
+Every edge's queue is bounded in messages and in bytes, and a message is dropped if it is full. An
+edge's messages are numbered, so the receiver detects a drop as a gap in the numbers. The edges deal
+with a full queue as follows:
 
-- From a gateway to the raft node, client requests cannot overflow the queue, because a gateway
-  limits the requests that it has in flight. A membership change may be dropped, and the gateway
-  retries it.
-- From the raft node to the applier, the queue cannot overflow, because the raft node limits the
-  bytes that it has sent and that the applier has not applied yet.
-- From the applier to a gateway, results cannot overflow the queue, because each answers one of the
-  gateway's limited requests in flight. A notification of newly applied entries may be dropped. The
-  gateway then sees a gap, and reads the database.
+- From a gateway to the raft node, a drop is rare, because a gateway limits the requests that it has
+  in flight. The gateway retries a dropped batch or membership change.
+- From the raft node to the applier, a drop is rare, because the raft node limits the bytes that the
+  applier has not applied yet. After a gap, the applier asks for the entries again.
+- From the applier to a gateway, results and notifications of newly applied entries may be dropped.
+  The gateway then sees a gap, and reads the database.
 - From the raft node to a gateway, a message may be dropped. After a gap, the gateway repeats its
   ReadIndex.
 - From the raft node to the transport, a message may be dropped. Its destination is then reported to

@@ -116,8 +116,8 @@ class ApplyQueue:
             terms, kinds, datas = columns(log.entries(first, last, APPLY_BYTES_MAX))
             count, size = len(datas), sum(map(len, datas))
             self.sent_index = sent_index = sent_index + count
-            sent = self._send(Apply(sent_index, first, terms, kinds, datas), count)
-            assert sent, "the edge to the applier is full, though its messages are bounded"
+            # If a full edge drops it, the applier sees the gap and opens a new stream.
+            self._send(Apply(sent_index, first, terms, kinds, datas), count)
             self._last_indexes.append(sent_index)
             self._sizes.append(size)
             self.outstanding_bytes += size

@@ -15,8 +15,8 @@ of an actor's process, and is numbered. The protocol is:
    message. Messages that an ended stream did not deliver are counted as lost (`SharedTable.lost`).
 4. An actor that receives a Hello from a new incarnation of a neighbour replies with its own Hello,
    so that the stream in the opposite direction is reopened too.
-5. Sends never block. A message that does not fit into the socket's queue is dropped and counted,
-   and the receiver detects the gap.
+5. Sends never block. A message is dropped and counted if the socket's queue is full, or if the
+   receiver has UNHANDLED_BYTES_MAX of the stream to handle. The receiver detects the gap.
 6. If a receiver reads its mailbox but gets nothing of what was sent, the sender connects again and
    makes the gap visible. libzmq silently stops writing to a connection after an error like ENOBUFS.
 
@@ -68,6 +68,8 @@ HELLO_SECONDS_MIN: Final = 0.004
 HELLO_SECONDS_MAX: Final = 0.2
 HELLO_NEW_STREAM_AFTER: Final = 8
 SEND_HWM: Final = 10_000
+UNHANDLED_BYTES_MAX: Final = 64 << 20
+"""ZeroMQ limits only the number of queued messages. One message may exceed this limit."""
 CHECK_SECONDS: Final = 1.0
 STALLED_CHECKS: Final = 4
 
@@ -128,6 +130,8 @@ class _Outgoing:
         self.incarnation = 0
         self.sequence = 0
         self.dropped = 0
+        self.bytes_end = 0
+        """What `Edge.HANDLED_BYTES` will be once the receiver has handled all that was sent."""
         self.socket: zmq.Socket[bytes] | None = None
         self._handled = self._checks = self._stalls = 0
 
@@ -283,16 +287,20 @@ class Links:
             sequence,
             out.stream,
         )
+        has_room = out.bytes_end - counters[Edge.HANDLED_BYTES] < UNHANDLED_BYTES_MAX
         try:
-            if self.faults is None:
+            if has_room and self.faults is None:
                 out.transmit(header + data)
-            else:
+            elif has_room and self.faults is not None:
                 self._send_faulty(self.faults, receiver, body, header + data)
         except zmq.Again:
+            has_room = False
+        if not has_room:
             out.dropped += 1
             counters[Edge.DROPPED] += 1
             self.recorder.add(Kind.DROPPED, header, now)
             return False
+        out.bytes_end += _HEADER.size + size
         self.recorder.add(Kind.OUT, header, now)
         if sequence - counters[Edge.HANDLED] < BACKLOG_RECORDS:
             offset = sequence % BACKLOG_RECORDS * BACKLOG_RECORD_BYTES
@@ -345,6 +353,7 @@ class Links:
             state.incarnation = body.incarnation
         counters[Edge.HANDLED] = sequence + 1
         counters[Edge.HANDLED_ITEMS] += items
+        counters[Edge.HANDLED_BYTES] += len(frame)
         return body, tag, sent_ns
 
     def is_awaited(self, frame: bytes) -> bool:
@@ -453,6 +462,7 @@ class Links:
         sent = out.sequence - out.dropped if out.sequence else counters[Edge.SENT]
         out.stream = hello.stream
         out.sequence = out.dropped = 0
+        out.bytes_end = counters[Edge.HANDLED_BYTES]
         out.backlog[:] = bytes(len(out.backlog))
         counters[Edge.SENT_ENDED] += sent
         counters[Edge.SENT] = 0

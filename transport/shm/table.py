@@ -101,6 +101,7 @@ class Edge(IntEnum):
     HANDLED_ENDED = 11  # messages received from streams that have ended
     GAPS = 12
     CHECKS = 13  # advances about once a second while the receiver reads its mailbox
+    HANDLED_BYTES = 14  # of all streams
 
 
 class SharedTable:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import zmq
 
-from trouped.actors.messages import AppliedTo, Prune
+from trouped.actors.messages import AppliedTo, Prune, SnapshotReceived
 from trouped.actors.wire import codec
 from trouped.transport.local.streams import HELLO_NEW_STREAM_AFTER, STALLED_CHECKS, Links, Welcome
 from trouped.transport.shm.table import Cell, Edge, SharedTable
@@ -107,6 +107,23 @@ def test_hello_opens_a_stream_whose_first_message_is_welcome(pair: ActorPair) ->
 
     assert welcome == [Welcome("applier", 1, [42])]
     assert ("applier", "compactor", 42) in pair.opened
+
+
+def test_a_stuck_receiver_holds_bounded_bytes_and_sees_the_gap(
+    pair: ActorPair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.transport.local.streams.UNHANDLED_BYTES_MAX", 2500)
+    applier, compactor = pair.start("applier", 1), pair.start("compactor", 1)
+    open_streams(pair, applier, compactor)
+    message = SnapshotReceived(bytes(1000))
+
+    for _ in ("first stream", "next stream"):
+        assert [applier.send("compactor", message) for _ in range(5)] == [True] * 3 + [False] * 2
+        assert all(map(compactor.accept, frames(compactor, 3)))
+        assert applier.send("compactor", message)
+        assert compactor.accept(*frames(compactor, 1)) is None
+        applier.accept(*frames(applier, 1))  # the Hello
+        assert compactor.accept(*frames(compactor, 1))[0] == Welcome("applier", 1, [0])
 
 
 def test_messages_arrive_in_order_and_depth_counts_the_unhandled(pair: ActorPair) -> None:
