@@ -160,6 +160,7 @@ class LessorActor(Actor):
         self._file.begin(grant.term)
         self._synced, self._must_read = reader.applied_index(), False
         began = env.boottime_ns()
+        kept_count = len(kept)
         if not kept:
             self._file.at_work(began)
         yield from self._core.promote(reader.lease_pages(), began, self._extension_ns, kept)
@@ -168,7 +169,7 @@ class LessorActor(Actor):
         self._core.postpone(now - began)  # nothing was renewed during the load
         self._compensate_stall(now, began - self._file.worked_at)
         leases = len(self._core.clocks)
-        self.log.info("lessor is primary", term=grant.term, leases=leases, kept=len(kept))
+        self.log.info("lessor is primary", term=grant.term, leases=leases, kept=kept_count)
 
     def _compensate_stall(self, now: int, gap: int) -> None:
         """Compensate for a stall of `gap` nanoseconds, in which no keep-alive could be processed.

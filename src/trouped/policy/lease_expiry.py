@@ -146,7 +146,7 @@ class Lessor:
         If the lessor process has merely restarted within the same term, `kept` holds the expiry
         times that it saved before the restart, keyed by (lease id, index of the Raft entry that
         granted the lease). A lease found in `kept` keeps its saved expiry time and gets no grace
-        period.
+        period. It is removed from `kept`, so that its timer can reuse the memory.
 
         Between steps, the caller may only report what the state machine did.
         """
@@ -158,7 +158,7 @@ class Lessor:
         for page in pages:
             fresh.append([])
             for clock in filter(None, map(self._add, page)):
-                if expiry := kept.get((clock.id, clock.granted_index)):
+                if expiry := kept.pop((clock.id, clock.granted_index), 0):
                     clock.expiry = expiry
                     self._start(clock, now)
                 else:

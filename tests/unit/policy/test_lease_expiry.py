@@ -464,3 +464,10 @@ def test_a_promotion_starts_with_a_whole_burst_and_no_old_checkpoint() -> None:
     for _ in range(2):
         list(lessor.promote([[lease(number, 0) for number in range(500)]], START, 0))
         assert (sum(revoke_all_due(lessor, START)), lessor.next_due(START)) == (500, None)
+
+
+def test_restarted_lessor_reuses_the_memory_of_its_saved_timers() -> None:
+    kept = {(number, 5): at(3) for number in range(30)}
+    pages = [map(lease, range(first, first + 10)) for first in (0, 10, 20)]
+
+    assert [len(kept) for _ in Lessor().promote(pages, START, 0, kept)] == [20, 10, 0]
