@@ -31,8 +31,10 @@ from trouped.environment import env
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import MIGRATION_HAS_DATA
 from trouped.kv.migration.state import Phase
+from trouped.policy.memory import watch_response_capacity
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
+from trouped.transport.local.cgroup import usable_memory_bytes
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
@@ -142,6 +144,7 @@ class Mirror(LoopActor):
             log=self.log,
             download=self._download,
             quota_bytes=config.quota_backend_bytes,
+            response_bytes_max=watch_response_capacity(usable_memory_bytes(), config),
         )
         await self._jobs.run(self._term)
 

@@ -7,10 +7,12 @@ Every method raises CallError if the source fails, and can then be called again.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import closing
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -27,7 +29,7 @@ from trouped.kv.auth.state import FRESH, USERS_AND_ROLES
 from trouped.kv.errors import COMPACTED, Code
 from trouped.kv.migration.state import Phase, Verb
 from trouped.kv.replay import Event, EventKind, Revisions, encode_revisions
-from trouped.kv.store import Row
+from trouped.kv.store import Row, row_id
 from trouped.net.client.calls import BUFFER_BYTES, Responses, parse
 from trouped.net.client.errors import CallError
 from trouped.policy.migration.changes import (
@@ -51,7 +53,12 @@ NEXT_REVISION_SECONDS: Final = 30.0
 EVENTS_AT_ONCE: Final = 8192
 GONE_TTL: Final = 5
 """The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
+_ID: Final = attrgetter("id")
 T = TypeVar("T")
+
+
+class _OversizedError(CallError):
+    """The watch has ended, because a response was too large."""
 
 
 async def _in_steps(items: Iterable[T]) -> AsyncIterator[T]:
@@ -66,14 +73,25 @@ class Copier:
     """The mirror's operations on the source's data."""
 
     def __init__(
-        self, source: Source, users: SourceUsers, replica: Replica, steps: Steps, file: Path
+        self,
+        source: Source,
+        users: SourceUsers,
+        replica: Replica,
+        steps: Steps,
+        file: Path,
+        response_bytes_max: int,
     ) -> None:
-        """Snapshots of the source are stored in `file` while they are read."""
+        """Snapshots of the source are stored in `file` while they are read.
+
+        Watch responses that exceed `response_bytes_max` are requested in fragments.
+        """
         self._source = source
         self._users = users
         self._replica = replica
         self._steps = steps
         self._file = file
+        self._response_bytes_max = response_bytes_max
+        self._unfinished: list[Row] = []  # of a revision that the next fragment may continue
         self._leases_lock = asyncio.Lock()
         self._unchecked_leases: list[int] = []
         self._replayed_leases: set[int] = set()  # those that a replay asked about during a poll
@@ -84,15 +102,30 @@ class Copier:
     # --- keys -------------------------------------------------------------------------------------
 
     async def tail_keys(self, before_replay: Callable[[], Awaitable[None]]) -> None:
-        """Copy the source if that is not done yet, and then replay its revisions forever."""
-        replica = self._replica
+        """Copy the source if that is not done yet, and then replay its revisions forever.
+
+        etcd sends a watcher that is behind up to 1,000 revisions in one response. Its time to split
+        one is quadratic in the number of events, so fragments are only the second choice.
+        """
+        try:
+            await self._tail_keys(before_replay, in_fragments=False)
+        except _OversizedError:
+            await self._tail_keys(before_replay, in_fragments=True)
+
+    async def _tail_keys(
+        self, before_replay: Callable[[], Awaitable[None]], *, in_fragments: bool
+    ) -> None:
+        replica, self._unfinished = self._replica, []
         if replica.refresh().phase == Phase.COPYING:
             await self._source.check_addresses()
         start = await self._source.read(needs_history=False)  # the watch is confirmed instead
         is_copied = replica.refresh().phase != Phase.COPYING
         after = replica.revision if is_copied else start.revision
         limit = BUFFER_BYTES if is_copied else SPOOL_BYTES
-        with closing(await self._watch(after + 1, b"\0", limit)) as watch:
+        watch = await self._watch(after + 1, b"\0", limit, in_fragments=in_fragments)
+        with closing(watch):
+            if not in_fragments:
+                watch.limit_messages(self._response_bytes_max)
             await self._source.confirm(watch)
             if not is_copied:
                 await self._copy(start, watch)
@@ -135,9 +168,12 @@ class Copier:
                     await source.confirm(watch)
                     verifications = source.verifications
 
-    async def _watch(self, start: int, range_end: bytes, limit: int) -> Responses:
-        # Without `fragment`: etcd's time to split a response is quadratic in its number of events.
-        create = pb.WatchCreateRequest(key=PROBE_KEY, range_end=range_end, start_revision=start)
+    async def _watch(
+        self, start: int, range_end: bytes, limit: int, *, in_fragments: bool = False
+    ) -> Responses:
+        create = pb.WatchCreateRequest(
+            key=PROBE_KEY, range_end=range_end, start_revision=start, fragment=in_fragments
+        )
         request = pb.WatchRequest(create_request=create)
         return await self._source.open("Watch/Watch", request, limit, needs_history=False)
 
@@ -158,15 +194,20 @@ class Copier:
         )
 
     async def _next_rows(self, watch: Responses) -> list[Row]:
-        """Wait for a watch response, and return its rows and those of the responses behind it."""
-        rows: list[Row] = []
-        size = 0
+        """Wait for a watch response, and return its whole revisions and those behind it."""
+        rows, size = self._unfinished, 0
+        is_cut = bool(rows)
         while not size or (len(watch) and size < BATCH_BYTES):
-            data = await watch.next()
+            try:
+                data = await watch.next()
+            except CallError as error:
+                if error.code == Code.RESOURCE_EXHAUSTED:
+                    raise _OversizedError(error.text, error.code) from None
+                raise
             response = parse(pb.WatchResponse, data)
             state = self._replica.state
             check_cluster(state, response.header.cluster_id or state.source_id)
-            if rows and (response.compact_revision or response.canceled):
+            if size and rows and (response.compact_revision or response.canceled):
                 watch.on_end(Code.UNAVAILABLE, "the source cancelled the watch")
                 break
             # A trouped source that is short of memory gives a reason, and still has the revisions.
@@ -178,9 +219,14 @@ class Copier:
             if response.canceled or response.compact_revision:
                 reason = response.cancel_reason or COMPACTED.text
                 raise SourceError(f"the source cancelled the watch: {reason}")
-            rows += rows_of(response.events, self._replica.revision)
+            if response.events:
+                last = rows[-1].id if is_cut else 0
+                rows += rows_of(response.events, self._replica.revision, last)
+                is_cut = response.fragment and bool(rows)
             size += len(data or b"") + 1
-        return rows
+        whole = bisect_left(rows, row_id(rows[-1].revision), key=_ID) if is_cut else len(rows)
+        self._unfinished = rows[whole:]
+        return rows[:whole]
 
     async def _replay(self, rows: list[Row]) -> None:
         replica = self._replica

@@ -45,6 +45,7 @@ class Jobs:
         log: Logger,
         download: Path,
         quota_bytes: int,
+        response_bytes_max: int,
     ) -> None:
         """`note_complete(seconds)` is told that the copy was up to date that long ago."""
         self._source = source
@@ -54,7 +55,9 @@ class Jobs:
         self._loop = asyncio.get_running_loop()
         self._steps = steps = Steps(replica, propose)
         self._users = SourceUsers(source, replica, lambda step: propose(encode_step(step)))
-        self._copier = copier = Copier(source, self._users, replica, steps, download)
+        self._copier = copier = Copier(
+            source, self._users, replica, steps, download, response_bytes_max
+        )
         self._hashes = Hashes(source, replica, steps, copier)
         self._promotion = Promotion(
             source, replica, steps, copier, self._hashes, log=log, quota_bytes=quota_bytes

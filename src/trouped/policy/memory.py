@@ -28,6 +28,7 @@ AMPLE_BYTES: Final = 480 << 20
 """The spare memory of which responses leave enough for both the margin and whole caches."""
 REQUESTS_BYTES_MIN: Final = 16 << 20
 RAFT_LOG_BYTES_MIN: Final = 48 << 20
+WATCH_RESPONSE_BYTES_MIN: Final = 8 << 20
 STEP_BYTES: Final = 32 << 20
 UNKNOWN_BYTES: Final = 1 << 40
 
@@ -74,6 +75,15 @@ def request_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
 def raft_log_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
     """Return how many bytes of entries the raft node may hold for a slow applier or a snapshot."""
     return max(response_capacity(memory_bytes, settings) // 2, RAFT_LOG_BYTES_MIN)
+
+
+def watch_response_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
+    """Return the largest watch response that the mirror takes in one piece.
+
+    Decoding takes four times its size, and may use half of the memory above the minimum.
+    """
+    extra = (memory_bytes or UNKNOWN_BYTES) - needed_bytes(settings)
+    return max(extra // 8, WATCH_RESPONSE_BYTES_MIN)
 
 
 def _actors_bytes(settings: Settings[Any]) -> int:

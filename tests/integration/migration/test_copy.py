@@ -446,3 +446,37 @@ def test_anonymous_client_never_gets_the_rights_of_the_migrations_certificate(tm
 
         assert "user name is empty" in str(ours.answer(pb.PutRequest(key=b"key")))
         assert etcdctl(target, "--user=root:r", "get", "key") == "key\npublic\n"
+
+
+def test_a_backlog_is_replayed_from_fragments_that_split_revisions(tmp_path):
+    patch = (
+        "import trouped.policy.memory as memory\n"
+        "memory.watch_response_capacity = lambda *_: 2 << 20\n"
+        "import trouped.actors.mirror.copier as copier\n"
+        "rows_of = copier.rows_of\n"
+        "def checked(events, *more):\n"
+        "    assert sum(len(event.kv.value) for event in events) <= 2 << 20\n"
+        "    return rows_of(events, *more)\n"
+        "copier.rows_of = checked\n"
+    )
+    everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
+    with etcd_cluster(tmp_path) as source:
+        target = Target(tmp_path, source)
+        member = target.members[0]
+        member.binary = patched_trouped(tmp_path / "patched", patch)
+        with target:
+            theirs, ours = clients(source, target)
+            member.terminate()
+            for number in range(6):
+                request = pb.TxnRequest()
+                for part in range(7):
+                    put = request.success.add().request_put
+                    put.key, put.value = b"%d/%d" % (number, part), bytes(200_000)
+                theirs.call(request, pb.TxnResponse)
+            theirs.call(pb.DeleteRangeRequest(key=b"0", range_end=b"1"), pb.DeleteRangeResponse)
+            member.start()
+
+            target.wait_for(lambda: ours.answer(everything).ok, "the replay")
+            assert ours.range(everything).kvs == theirs.range(everything).kvs
+            hashes = (one.call(pb.HashKVRequest(), pb.HashKVResponse) for one in (ours, theirs))
+            assert len({each.hash for each in hashes}) == 1

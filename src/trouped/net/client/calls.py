@@ -57,6 +57,10 @@ class Responses:
         """Send a further request on a stream."""
         self._call.send(data)
 
+    def limit_messages(self, bytes_max: int) -> None:
+        """See `ClientCall.limit_messages`."""
+        self._call.limit_messages(bytes_max)
+
     def on_message(self, message: bytes) -> None:
         """Queue a response."""
         self._messages.append(message)

@@ -91,6 +91,10 @@ class ClientCall:
             data = PREFIX.pack(0, len(message)) + message
             self._connection.send(self.stream_id, data, last=last)
 
+    def limit_messages(self, bytes_max: int) -> None:
+        """Make a larger response end the call with RESOURCE_EXHAUSTED. Call this before any."""
+        self.reader = FrameReader(bytes_max)
+
     def cancel(self) -> None:
         """Cancel the call, without notifying its receiver."""
         self.receiver = None

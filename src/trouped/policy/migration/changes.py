@@ -17,9 +17,11 @@ END_ALL_TOKENS: Final[Event] = (0, EventKind.AUTH_STATE, 0, FRESH)
 _ROW_BYTES: Final = 32
 
 
-def rows_of(events: Iterable[WatchEvent], after: int) -> Iterator[Row]:
-    """Yield the history rows for the events of whole revisions, skipping those up to `after`."""
-    row = 0
+def rows_of(events: Iterable[WatchEvent], after: int, row: int = 0) -> Iterator[Row]:
+    """Yield the history rows for the events of the revisions after `after`.
+
+    If the events may continue a revision, `row` is the id of its last row so far.
+    """
     for event in events:
         kv = event.kv
         revision = kv.mod_revision

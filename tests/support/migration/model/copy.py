@@ -108,6 +108,7 @@ class Copy:
             log=_NoLog(),
             download=self.driver.directory / f"snapshot-{random.getrandbits(32)}",
             quota_bytes=0,
+            response_bytes_max=1 << 20,
         )
         context = contextvars.copy_context()
         context.run(_process.set, self._mirror_tasks)

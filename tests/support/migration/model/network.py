@@ -112,6 +112,9 @@ class Call:
     def send(self, request, *, last):
         self._task = asyncio.create_task(self._run(request))
 
+    def limit_messages(self, bytes_max):
+        """The model's responses are small."""
+
     def cancel(self):
         if self in self._connection.calls:
             self._connection.calls.remove(self)

@@ -51,7 +51,7 @@ def test_no_step_visits_all_leases(bench, tmp_path, monkeypatch):
         await task
 
     with closing(Reader(tmp_path / "member/db")) as reader, asyncio.Runner() as runner:
-        copier = Copier(Source(), None, SimpleNamespace(reader=reader), steps, tmp_path)
+        copier = Copier(Source(), None, SimpleNamespace(reader=reader), steps, tmp_path, 0)
         with Work() as work:
             runner.run(poll(copier))
 
