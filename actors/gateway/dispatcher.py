@@ -124,6 +124,7 @@ class LocalDispatcher:
             on_view=self.guard.refresh,
             gate=self._gate,
             schedule=schedule_reads,
+            waiting_bytes_max=min(QUEUE_BYTES_MAX, resources.request_bytes_max),
             clock=env.monotonic,
         )
         self.lazy_follower = LazyFollower(
@@ -254,6 +255,9 @@ class LocalDispatcher:
                 check(self.guard.caller(answer, view))
             self._loop.call_soon(guarded(answer, self.propose, op, request, answer))
 
+        if not self.reads.has_room(answer):
+            answer.fail(REQUEST_TOO_MANY_REQUESTS)
+            return
         self.reads.add(answer, serve, serializable=False)
         self._actor.schedule_flush()
 
@@ -275,6 +279,9 @@ class LocalDispatcher:
             ):
                 return
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
+        if not (fresh or reads.has_room(call)):
+            call.fail(REQUEST_TOO_MANY_REQUESTS)
+            return
         reads.add(call, serve, serializable=fresh)
         self._actor.schedule_flush()
 

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from trouped.actors.gateway.egress_gate import EgressGate
+from trouped.actors.gateway.kv.reads import READ_BYTES, request_size
 from trouped.actors.gateway.list_queue import ListRead, too_large
 from trouped.actors.gateway.response_memory import ResponseMemory
 from trouped.api.backend import Answer, Backend
@@ -130,6 +131,7 @@ class Scans:
         self._view: View | None = None
         self._view_deadline = 0.0
         self._began: dict[Call, float] = {}
+        self._large_request_bytes = 0  # that the jobs hold
         self._gate = gate
         self._took: defaultdict[bytes, list[float]] = defaultdict(list)
         self._on_large = on_large
@@ -239,7 +241,10 @@ class Scans:
 
     def start(self, call: Call, job: Job) -> None:
         """Queue a job. Raises EtcdError if the backlog is full, and its client is a cause."""
-        connection = connection_of(call)
+        connection, size = connection_of(call), _large_request_size(call, job)
+        if size and self._large_request_bytes >= self._memory.capacity // 4:
+            job.close()
+            raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         if not (self._jobs.has_flow(connection) or self._backlog.has_flow(connection)):
             _push(self._jobs, call, job)
         elif isinstance(job, _WriteResponseJob) or self._make_room(connection):
@@ -248,6 +253,7 @@ class Scans:
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         self._began[call] = env.monotonic()
+        self._large_request_bytes += size
         self._schedule()
 
     def _make_room(self, connection: str | int) -> bool:
@@ -330,6 +336,7 @@ class Scans:
             self._lists.end(job.read)
             job.read.rewind()  # an unfinished read is a reference cycle, and the GC may be off
         began = self._began.pop(call)
+        self._large_request_bytes -= _large_request_size(call, job)
         if isinstance(job, _WriteResponseJob):
             job.ended()
         elif call.closed or not isinstance(job, _MeasuringJob):  # a write is timed as a proposal
@@ -363,6 +370,12 @@ class Scans:
             self._schedule()
 
         call.on_drain = call.on_close = resume
+
+
+def _large_request_size(call: Call, job: Job) -> int:
+    """Return the size of a job's request, or 0 if that is small or may not be refused."""
+    size = request_size(call)
+    return 0 if size < READ_BYTES or isinstance(job, _WriteResponseJob) else size
 
 
 def _begin_reading(call: object) -> float:

@@ -17,7 +17,7 @@ from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv import own_requests
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.kv.own_requests import Outcome
-from trouped.actors.gateway.kv.reads import Serve
+from trouped.actors.gateway.kv.reads import Serve, request_size
 from trouped.actors.gateway.kv.write_queue import Receiver
 from trouped.actors.gateway.migration.provisional_users import ProvisionalUsers
 from trouped.actors.gateway.migration.relay import Relay
@@ -238,7 +238,7 @@ class MigrationDispatcher:
             await self.relay.catch_up()
             read(call, serve, serializable=False)
 
-        self.start(call, work)
+        self.start(call, work, request_size(call))
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         """Let a watch that starts "now" begin after the client's own writes to the source."""

@@ -58,6 +58,29 @@ def test_writes_beyond_the_memory_for_requests_are_refused(begin_put):
     assert all(b"etcdserver: too many requests" in client.recv(1000) for client in answered)
 
 
+def test_reads_beyond_the_memory_for_requests_are_refused_until_the_others_end(gateway):
+    def begin_read(key_bytes: int) -> socket.socket:
+        body = json.dumps({"key": b64encode(bytes(key_bytes)).decode()})
+        head = f"POST /v3/kv/range HTTP/1.0\r\nHost: localhost\r\nContent-Length: {len(body)}"
+        client = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
+        client.sendall(f"{head}\r\n\r\n{body}".encode())
+        gateway.advance(0.01)
+        return client
+
+    host, _, port = gateway.endpoint.rpartition(":")
+    gateway.set_metric("raft-node", RaftState.sole_voter, 0)
+    gateway.answers(ReadIndex, lambda _: None)
+    with ExitStack() as stack:
+        for _ in ("at first", "after the timeouts"):  # the raft node confirms no read
+            clients = [begin_read(size) for size in [REQUEST_BYTES_MAX // 10] * 12 + [10]]
+
+            answered, _, _ = select.select(clients, [], [], 0)
+
+            assert answered == clients[10:12]
+            assert all(b"too many requests" in client.recv(1000) for client in answered)
+            gateway.advance(10)
+
+
 def test_a_large_request_waits_while_another_holds_the_upload_budget(gateway, begin_put):
     gateway.answers(Propose, gateway.store.commit)
     began = gateway.now

@@ -31,4 +31,5 @@ def make_proposals(*arguments, **connections) -> Proposals:
 
 def make_reads(*arguments, **connections) -> Reads:
     idle = {"started": 0.0, "on_view": lambda view: None, "gate": open_gate()}
+    idle["waiting_bytes_max"] = QUEUE_BYTES_MAX
     return Reads(*arguments, schedule=lambda: None, **_TIMERS | idle | connections)

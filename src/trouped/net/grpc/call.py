@@ -204,6 +204,7 @@ class Call:
     cancelled = False
     context: object = None
     request_bytes: bytes | None = None
+    request_size = 0
     identity: object = None
     on_close: Callable[[], None] | None = None
     on_drain: Callable[[], None] | None = None
@@ -403,6 +404,7 @@ class Call:
         handler = method.traced if self.trace_id and method.traced else method.message
         assert handler is not None
         method.received += 1
+        self.request_size = len(message)
         handler(self, message)
 
     def cut_off(self, status: Status) -> None:

@@ -354,6 +354,7 @@ class GrpcConnection:
             and PREFIX.unpack_from(data) == (0, length)
         ):
             call.half_closed = True
+            call.request_size = len(data) - 5
             method.received += 1
             try:
                 method.message(call, data[5:])

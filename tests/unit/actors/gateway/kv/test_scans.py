@@ -233,6 +233,23 @@ def test_scans_over_the_limit_are_queued(harness: Harness) -> None:
     assert caller.outcome == "done"
 
 
+def test_large_requests_of_queued_scans_are_bounded_in_bytes(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    small = Caller()
+    small.request_size = 100
+    monkeypatch.setattr(Caller, "request_size", response_memory().capacity // 8 + 1, raising=False)
+    first, _ = harness.start(Job(1)), harness.start(Job(1))
+
+    with pytest.raises(EtcdError, match="too many requests"):
+        harness.start(Job(1))
+    harness.scans.start(small, Job(1))
+    harness.loop.run_once()
+
+    assert first.outcome == "done"
+    harness.start(Job(1))
+
+
 @pytest.fixture
 def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trouped.actors.gateway.kv.scans.BACKLOG_MAX", SCANS_MAX)
