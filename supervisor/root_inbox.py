@@ -70,6 +70,7 @@ class RootInbox:
         self._local: deque[Envelope[Any]] = deque()
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._next_tick = 0.0
+        self._has_polled = True  # since the last Tick
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
         for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: None)
@@ -97,13 +98,17 @@ class RootInbox:
             if self._messages:
                 return Envelope(self._messages.popleft())
             now = time.monotonic()
-            if now >= self._next_tick:
-                self._next_tick = now + REST_SECONDS
+            if now < self._next_tick:
+                self._wait(self._next_tick - now)
+                self._pauses.woke(self._next_tick, time.monotonic())
+            elif self._has_polled:
+                self._next_tick, self._has_polled = now + REST_SECONDS, False
                 return Envelope(Tick(now))
-            self._wait(self._next_tick - now)
-            self._pauses.woke(self._next_tick, time.monotonic())
+            else:  # a timer that stays due must not keep signals and exits from being noticed
+                self._wait(0.0)
 
     def _wait(self, seconds: float) -> None:
+        self._has_polled = True
         poll, zygote = select.poll(), self._zygote_client.fileno()
         for descriptor in (self._wake_read, self._log_fd, zygote):
             if descriptor >= 0:  # the zygote's socket is -1 while no zygote runs

@@ -15,7 +15,8 @@ Rules:
 3. All connections share one receive buffer, so input must be consumed or copied before the read
    callback returns.
 4. All timeouts are kept in one heap of (time, connection) entries. An entry may wake its connection
-   earlier than necessary, but never later.
+   earlier than necessary, but never later. A timer that is still due after it has run is repeated
+   only after OVERDUE_PAUSE, so that it can neither hang nor spin the event loop.
 5. An unexpected exception in one connection closes only that connection (containment.py).
 6. Closing a socket while the client is still sending causes a TCP reset, and the client loses
    unread data. If the client is likely to be still sending, the socket therefore *lingers*: it is
@@ -64,6 +65,7 @@ WAIT_STEP: Final = 0.01
 TLS_HANDSHAKE: Final = b"\x16"
 TIMER_HORIZON: Final = 30.0  # bounds how long a timer entry keeps a closed connection alive
 TIMER_RESOLUTION: Final = 0.001  # uvloop runs a shorter timer at once, so the server would spin
+OVERDUE_PAUSE: Final = 0.1
 _CLIENT_GONE: Final = (
     errno.ECONNRESET,
     errno.EPIPE,
@@ -137,6 +139,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         "timer_at",
         "transport",
         "wake_at",
+        "woken_at",
     )
 
     is_secure = False
@@ -156,6 +159,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self.read_bytes = RECEIVE_BYTES
         self.wake_at = NEVER  # the deadline of protocol detection, or of closing
         self.timer_at = NEVER  # this protocol's earliest entry in the server's timer heap
+        self.woken_at = -NEVER  # when the server last ran its timers
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register a new client, or disconnect it if the connection limit is reached."""
@@ -675,6 +679,8 @@ class ClientServer:
         """Arrange for a protocol's `wake` to be called no later than it is due."""
         # Quiet connections share a wake-up on the full second.
         due = min(protocol.due_at(), int(self.clock()) + TIMER_HORIZON)
+        if due <= protocol.woken_at:
+            due = protocol.woken_at + OVERDUE_PAUSE
         if due >= protocol.timer_at:
             return
         protocol.timer_at = due
@@ -700,7 +706,7 @@ class ClientServer:
             due, _, protocol = heapq.heappop(timers)
             if due != protocol.timer_at:
                 continue  # superseded by an earlier entry
-            protocol.timer_at = NEVER
+            protocol.timer_at, protocol.woken_at = NEVER, now
             try:
                 if protocol.due_at() <= now:
                     protocol.wake(now)

@@ -75,3 +75,16 @@ def test_inbox_handles_descriptors_beyond_the_select_limit() -> None:
         assert inbox.get().message == LogWritten(b"a line\n")
         os.write(zygote_end, b"\0")
         assert inbox.get().message == ChildForked("applier", 2, 4711)
+
+
+@pytest.mark.usefixtures("many_descriptors")
+def test_a_timer_that_stays_due_does_not_shut_out_input() -> None:
+    with _high_pipe() as (log, log_end), _high_pipe() as (zygote, _):
+        inbox = RootInbox(cast(ZygoteClient, FakeZygoteClient(zygote)), log, PauseMeter())
+        os.write(log_end, b"a line\n")
+        kinds = []
+        for _ in range(3):
+            inbox.wake_at(0.0)
+            kinds.append(type(inbox.get().message))
+
+        assert kinds == [Tick, LogWritten, Tick]

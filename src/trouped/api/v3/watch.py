@@ -146,8 +146,10 @@ class WatchService:
     def tick(self, now: float) -> None:
         """Send the periodic progress notifications that are due."""
         self._now = now
+        due = []  # taken first, because a tiny interval makes a stream due again at once
         while self._due and self._due[0][0] <= now:
-            stream = heapq.heappop(self._due)[2]()
+            due.append(heapq.heappop(self._due)[2]())
+        for stream in due:
             if stream is not None and stream in self.streams:
                 stream.notify_progress()
                 self.notify_later(stream)

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from trouped.net.http.http2 import NEVER
 from trouped.net.server import (
     CLOSE_TIMEOUT,
     RECEIVE_BYTES,
@@ -303,6 +304,7 @@ class TlsProtocol(ClientProtocol):
         if in_handshake and now >= self.wake_at and self.transport is not None:
             if not self.transport.is_closing():
                 self._refuse("tls: the handshake did not complete in time")
+            self.wake_at = NEVER
             self.abort()
         else:
             super().wake(now)

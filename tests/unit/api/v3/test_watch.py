@@ -335,6 +335,14 @@ def test_idle_watchers_with_progress_notify_get_notifications(harness: Harness) 
     assert len(harness.call.responses) == 3
 
 
+def test_a_tick_notifies_once_even_if_the_interval_is_lost_in_rounding(harness: Harness) -> None:
+    harness.create(watch_id=1, progress_notify=True)
+
+    harness.service.tick(PROGRESS_SECONDS * 1e20)
+
+    assert len(harness.call.responses) == 2
+
+
 def test_a_watcher_that_had_events_skips_one_notification(harness: Harness) -> None:
     harness.create(watch_id=1, progress_notify=True)
     harness.write(a=b"1")
