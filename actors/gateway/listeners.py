@@ -158,8 +158,10 @@ class Listeners:
         self._http_servers = {
             "http": http_server(named, upload_budget),
             # The metrics port may need no certificate, so its uploads must not delay the clients'
-            # writes. It receives one large request at a time.
-            "metrics": http_server(metrics, UploadBudget(0, lambda: False)),
+            # writes. It receives one large request at a time in each lane.
+            "metrics": http_server(
+                metrics, UploadBudget(0, lambda: False, env.monotonic, loop.call_later)
+            ),
         }
         self._balance.tick(env.monotonic())
 

@@ -182,6 +182,8 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
         UploadBudget(
             resources.request_bytes_max // 4,
             lambda: local.proposals.is_congested(saves_memory=config.saves_memory),
+            env.monotonic,
+            actor.loop.call_later,
         ),
         holds=not is_published,
     )

@@ -44,8 +44,8 @@ def needed_bytes(settings: Settings[Any]) -> int:
 def saves_memory(memory_bytes: int, settings: Settings[Any]) -> bool:
     """Return whether the member must do with smaller caches and queues.
 
-    The applier's page cache and the Raft entries in memory are then halved, and a connection
-    may send an eighth as many large requests at once.
+    The applier's page cache and the Raft entries in memory are then halved, and large requests
+    wait sooner for the writes before them.
     """
     return 0 < memory_bytes < _actors_bytes(settings) + AMPLE_BYTES
 

@@ -16,7 +16,7 @@ from trouped.actors.messages import Propose, ReadIndex
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.net.http.upload_budget import RESERVED_SECONDS
+from trouped.net.http.upload_budget import QUICK_STEP_SECONDS, REFUSAL_SECONDS
 
 REQUEST_BYTES_MAX = 400_000
 
@@ -81,15 +81,15 @@ def test_reads_beyond_the_memory_for_requests_are_refused_until_the_others_end(g
             gateway.advance(10)
 
 
-def test_a_large_request_waits_while_another_holds_the_upload_budget(gateway, begin_put):
+def test_a_stalled_upload_holds_the_budget_only_briefly(gateway, begin_put):
     gateway.answers(Propose, gateway.store.commit)
     began = gateway.now
     begin_put(REQUEST_BYTES_MAX, sent_bytes=100_000)
 
     gateway.call(pb.PutRequest(key=b"small"))
-    assert gateway.now - began < RESERVED_SECONDS
+    assert gateway.now - began < QUICK_STEP_SECONDS
     gateway.call(pb.PutRequest(key=b"large", value=bytes(REQUEST_BYTES_MAX)))
-    assert gateway.now - began >= RESERVED_SECONDS
+    assert QUICK_STEP_SECONDS <= gateway.now - began < REFUSAL_SECONDS
 
 
 @pytest.mark.parametrize("unapplied", [0, 1])

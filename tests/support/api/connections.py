@@ -13,8 +13,8 @@ from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.server import ClientServer
 
 
-def uncongested_budget(capacity: float = inf) -> UploadBudget:
-    return UploadBudget(capacity, lambda: False)
+def unlimited_budget() -> UploadBudget:
+    return UploadBudget(inf, lambda: False, lambda: 0.0, lambda *_: None)
 
 
 def unlimited_backlog() -> Backlog:
@@ -30,7 +30,7 @@ def make_server(loop: Any, *arguments: Any, **connections: Any) -> ClientServer:
         "intercept": None,
         "identify": None,
         "holds": False,
-        "upload_budget": uncongested_budget(),
+        "upload_budget": unlimited_budget(),
         "backlog": unlimited_backlog(),
     }
     return ClientServer(loop, *arguments, **idle | connections)
@@ -42,7 +42,7 @@ def make_grpc(*arguments: Any, **connections: Any) -> GrpcConnection:
         "peer": "",
         "sanitizer_state": SanitizerState(),
         "certificate_name": "",
-        "upload_budget": uncongested_budget(),
+        "upload_budget": unlimited_budget(),
         "backlog": unlimited_backlog(),
     }
     return GrpcConnection(*arguments, **idle | connections)
@@ -54,6 +54,6 @@ def make_http1(*arguments: Any, **connections: Any) -> Http1Connection:
         "on_dirty": None,
         "date": None,
         "peer_common_name": "",
-        "upload_budget": uncongested_budget(),
+        "upload_budget": unlimited_budget(),
     }
     return Http1Connection(*arguments, **idle | connections)

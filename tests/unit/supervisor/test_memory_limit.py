@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from trouped.net.http.http2 import Limits
 from trouped.policy.memory import request_capacity, response_capacity
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.config import Config
@@ -79,7 +78,6 @@ def test_responses_and_caches_share_the_rest(mib, flags, responses_mib, saves_me
 
     assert response_capacity(mib << 20, config) >> 20 == responses_mib
     assert config.saves_memory is saves_memory
-    assert Limits.of(config).upload_bytes_max >> 20 == (4 if saves_memory else 32)
 
 
 @pytest.mark.parametrize(

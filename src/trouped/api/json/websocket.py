@@ -58,6 +58,8 @@ class WebSocket:
                 self._close(event.code)
             if connection.closed:
                 return
+        if self._message:
+            connection.charge_upload(len(self._message))
 
     def _append(self, event: TextMessage | BytesMessage) -> None:
         self._message += event.data.encode() if isinstance(event, TextMessage) else event.data
@@ -66,6 +68,7 @@ class WebSocket:
         elif event.message_finished:
             message, self._message = bytes(self._message), bytearray()
             self._on_message(message)
+            self._connection.release_upload()
 
     def _close(self, code: int) -> None:
         """Close the connection, which also ends the call."""

@@ -162,7 +162,7 @@ class GrpcConnection:
         self._sanitizer_state = sanitizer_state
         now = clock()
         self.http2 = Http2Connection(limits, now, screened=self._sanitizer_state.requests(now))
-        self._uploads = Uploads(self.http2, limits, upload_budget)
+        self._uploads = Uploads(self.http2, limits.stream_window, upload_budget, self.mark)
         self._http_routes = http_routes
         self._date = date
         self._http: HttpStreams | None = None  # created for the first non-gRPC request
@@ -186,7 +186,7 @@ class GrpcConnection:
     @property
     def wake_at(self) -> float:
         """The clock time, in seconds, at which `wake` must next be called."""
-        return min(self.http2.wake_at, self._next_deadline, self._uploads.wake_at)
+        return min(self.http2.wake_at, self._next_deadline)
 
     @property
     def closed(self) -> bool:
@@ -235,7 +235,7 @@ class GrpcConnection:
         path = fields.get(b":path", b"")
         method = self._router.get(path)
         if method is None or not fields.items() >= _USUAL_FIELDS:
-            if self._divert(event, fields, now):
+            if self._divert(event, fields):
                 return
             assert method is not None
         stream_id = self.http2.last_stream_id = event.stream_id
@@ -283,7 +283,7 @@ class GrpcConnection:
             self._token = token if token and len(token) <= _TOKEN_BYTES_MAX else None
         return self.identity
 
-    def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
+    def _divert(self, event: RequestReceived, fields: dict[bytes, bytes]) -> bool:
         """Handle a request that may not be a valid gRPC call: serve it as HTTP, or reject it.
 
         Returns False, having done nothing, if the request is a valid call after all.
@@ -303,7 +303,7 @@ class GrpcConnection:
                     peer=self.peer,
                     peer_common_name=self.certificate_name,
                 )
-            self._http.open(event, now)
+            self._http.open(event)
             return True
         refusal = _refusal(self._router, path, content_type, fields.get(b":method", b""))
         if refusal is not None:
@@ -341,9 +341,9 @@ class GrpcConnection:
         call = self.calls.get(stream_id)
         if call is None or call.closed:
             if self._http is not None:
-                self._http.receive(stream_id, data, now)
+                self._http.receive(stream_id, data)
                 if event.end_stream:
-                    self._http.complete(stream_id, now)
+                    self._http.complete(stream_id)
             return
         method = call.method
         if (  # the usual request: one whole, uncompressed message in the stream's only DATA frame
@@ -362,11 +362,11 @@ class GrpcConnection:
                 fail_request(call, error)
             return
         if data:
-            self._assemble(call, data, now)
+            self._assemble(call, data)
         if event.end_stream and not call.closed:
             self._half_close(call)
 
-    def _assemble(self, call: Call, data: bytes, now: float) -> None:
+    def _assemble(self, call: Call, data: bytes) -> None:
         """Reassemble messages from DATA bytes, and deliver those of a client-streaming call."""
         reader = call.reader
         if reader is None:
@@ -395,10 +395,9 @@ class GrpcConnection:
         if handler is None:
             if len(reader.whole) > 1:
                 call.refuse(Code.INTERNAL, "cardinality violation: more than one request message")
-            elif reader.whole:
-                self._uploads.release(call.stream_id, now)
             else:
-                self._uploads.announce(call.stream_id, reader.expected, now)
+                received = PREFIX.size + reader.size
+                self._uploads.arrived(call.stream_id, received, reader.expected, self._refuse_slow)
             return
         try:
             for _, message in messages:
@@ -408,6 +407,13 @@ class GrpcConnection:
                 handler.on_message(message)
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
+
+    def _refuse_slow(self, stream_id: int) -> None:
+        call = self.calls[stream_id]
+        if call.reader is not None:
+            self._assembled -= call.reader.size
+            call.reader = None
+        call.refuse(Code.RESOURCE_EXHAUSTED, "the request arrived too slowly while others waited")
 
     def _half_close(self, call: Call) -> None:
         call.half_closed = True
@@ -428,15 +434,16 @@ class GrpcConnection:
             message = reader.whole.pop()
             call.reader = None
             call.dispatch(message)
+            self._uploads.release(call.stream_id)
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
 
-    def _on_trailers(self, event: TrailersReceived, now: float) -> None:
+    def _on_trailers(self, event: TrailersReceived, _now: float) -> None:
         call = self.calls.get(event.stream_id)
         if call is not None:
             self._half_close(call)
         elif self._http is not None:
-            self._http.complete(event.stream_id, now)
+            self._http.complete(event.stream_id)
 
     def _on_control(self, event: Event, now: float) -> None:
         self.http2.control(event, now, calls=self.busy)
@@ -445,7 +452,7 @@ class GrpcConnection:
         stream_id = event.stream_id
         call = self.calls.pop(stream_id, None)
         if call is None:
-            if self._http is not None and self._http.close(stream_id, self._clock()):
+            if self._http is not None and self._http.close(stream_id):
                 self.answered = True
                 return
             malformed = event.error_code == ErrorCode.PROTOCOL_ERROR
@@ -457,9 +464,8 @@ class GrpcConnection:
         if call.reader is not None:
             self._assembled -= call.reader.size
             call.reader = None
-        if self._uploads.sizes:
-            self._uploads.release(stream_id, self._clock())
-            self.mark()
+        if self._uploads.streams:
+            self._uploads.release(stream_id)
         if self._paced:
             self._paced.pop(stream_id, None)
             self._blocked.pop(stream_id, None)
@@ -683,7 +689,7 @@ class GrpcConnection:
             self.mark()
 
     def wake(self, now: float) -> None:
-        """Run the timers due at `now`: call deadlines, upload admission, keepalive and timeouts."""
+        """Run the timers due at `now`: call deadlines, keepalive and timeouts."""
         if now >= self._next_deadline:
             earliest = NEVER
             for call in list(self.calls.values()):
@@ -695,9 +701,6 @@ class GrpcConnection:
                 elif deadline < earliest:
                     earliest = deadline
             self._next_deadline = earliest
-        if now >= self._uploads.wake_at:
-            self._uploads.admit(now)
-            self.mark()
         if now >= self.http2.wake_at:
             self.http2.wake(now)
             self.mark()
@@ -734,7 +737,7 @@ class GrpcConnection:
         http, self._http = self._http, None
         if http is not None:
             for stream_id in list(http.streams):
-                http.close(stream_id, self._clock())
+                http.close(stream_id)
 
 
 _EVENT_HANDLERS: Final[dict[type[Event], Callable[[GrpcConnection, Any, float], None]]] = {

@@ -36,7 +36,7 @@ from trouped.net.http.messages import (
 from trouped.net.http.routes import (
     HttpRoutes,
 )
-from trouped.net.http.upload_budget import UploadBudget
+from trouped.net.http.upload_budget import Upload, UploadBudget
 
 PENDING_MAX: Final = 16
 _LENGTH_DIGITS_MAX: Final = 19
@@ -115,17 +115,15 @@ class Http1Connection:
         "_head_fed",
         "_header_count",
         "_headers",
-        "_is_admitted",
         "_out",
         "_parser",
         "_pending",
         "_position",
-        "_retry_at",
         "_routes",
         "_state",
         "_switched",
         "_target",
-        "_timeout_at",
+        "_upload",
         "closed",
         "dirty",
         "limits",
@@ -133,6 +131,7 @@ class Http1Connection:
         "peer",
         "peer_common_name",
         "refused",
+        "wake_at",
     )
 
     certificate_name: Final = ""
@@ -150,8 +149,7 @@ class Http1Connection:
         upload_budget: UploadBudget,
     ) -> None:
         self._budget = upload_budget
-        self._is_admitted = False  # whether the budget has let the current body in
-        self._retry_at = NEVER  # when a body that waits tries again
+        self._upload: Upload | None = None  # the large body or message that is arriving
         self._routes = routes
         self.peer_common_name = peer_common_name
         self.limits = limits
@@ -170,7 +168,7 @@ class Http1Connection:
         self.closed = False
         self.refused = False  # whether it was closed while the client may still be sending
         self.dirty = False
-        self._timeout_at = clock() + limits.handshake_timeout
+        self.wake_at = clock() + limits.handshake_timeout
         self._reset_message()
         self._after_cr = False  # whether the last byte parsed was a CR
         self._parser = httptools.HttpRequestParser(self)
@@ -185,11 +183,6 @@ class Http1Connection:
         self._position = _BETWEEN
         self._body: list[bytes] = []
         self._body_size = 0
-
-    @property
-    def wake_at(self) -> float:
-        """The clock time, in seconds, at which `wake` must next be called."""
-        return min(self._timeout_at, self._retry_at)
 
     @property
     def busy(self) -> int:
@@ -213,7 +206,9 @@ class Http1Connection:
     @property
     def reading(self) -> bool:
         """Whether to keep reading from the socket; False while too much input is queued."""
-        return len(self._pending) < PENDING_MAX and not self._early_data and self._retry_at == NEVER
+        if self._upload is not None and self._upload.waits:
+            return False
+        return len(self._pending) < PENDING_MAX and not self._early_data
 
     def mark(self) -> None:
         """Mark the connection as having data to send, so that the server flushes it."""
@@ -226,8 +221,8 @@ class Http1Connection:
         """Process bytes from the client. A route handler may be called before this returns."""
         if self._state is _OPEN and not self.closed:
             self._parse(memoryview(data))
-            if self._body_size > self.limits.stream_window and self._retry_at == NEVER:
-                self._admit_body(self._clock())
+            if self._body_size:
+                self.charge_upload(self._body_size)
         elif self._state is _State.SWITCHED:
             if self._switched is not None and not self.closed:
                 self._switched.receive(bytes(data))
@@ -237,18 +232,29 @@ class Http1Connection:
             return
         self._next()
 
-    def _admit_body(self, now: float) -> None:
-        """Reserve memory for the rest of a large body, or else wait for the next try."""
-        if self._is_admitted or self.closed:
+    def charge_upload(self, received: int) -> None:
+        """Tell the budget how much of an incomplete body or WebSocket message has arrived."""
+        if self.closed:
             return
-        size = self._declared_length() or self.limits.http1_body_bytes_max
-        self._is_admitted = self._budget.reserve(self, size, now)
-        self._retry_at = NEVER if self._is_admitted else self._budget.next_try(now)
+        if self._upload is None:
+            size = self._declared_length() or self.limits.http1_body_bytes_max
+            if size <= self.limits.stream_window:
+                return
+            self._upload = Upload(
+                self,
+                size,
+                allowed=self.limits.stream_window,
+                on_allowed=self.mark,  # a flush resumes reading
+                refuse=lambda: self._refuse(_RefusedError(429)),
+                step_at=self._budget.clock(),
+            )
+        self._budget.arrived(self._upload, received)
 
-    def _release_body(self) -> None:
-        if self._is_admitted:
-            self._budget.release(self)
-        self._is_admitted, self._retry_at = False, NEVER
+    def release_upload(self) -> None:
+        """Tell the budget that the body or WebSocket message is complete or abandoned."""
+        if self._upload is not None:
+            self._budget.release(self._upload)
+            self._upload = None
 
     def _declared_length(self) -> int:
         """Return the Content-Length, or 0 if there is none."""
@@ -357,7 +363,7 @@ class Http1Connection:
         self._crossed_boundary = True
         self._position = _HEAD
         if self._current is None:
-            self._timeout_at = self._clock() + self.limits.http1_idle_timeout
+            self.wake_at = self._clock() + self.limits.http1_idle_timeout
 
     def on_url(self, url: bytes) -> None:
         """Collect the request target, which may arrive in parts."""
@@ -417,7 +423,7 @@ class Http1Connection:
         request.is_http10 = parser.get_http_version() == "1.0"
         self._state = _OPEN if request.keep_alive else _State.LAST_REQUEST
         self._pending.append(request)
-        self._release_body()
+        self.release_upload()
         self._reset_message()
         self._crossed_boundary = True
 
@@ -432,7 +438,7 @@ class Http1Connection:
         """
         if self._current is None and self._pending and not self.closed:
             request = self._current = self._pending.popleft()
-            self._timeout_at = NEVER
+            self.wake_at = NEVER
             self._routes.handle(request)
 
     def switch(self, head: bytes, protocol: Switched) -> None:
@@ -533,13 +539,14 @@ class Http1Connection:
         if not keep_alive or (self._state is not _OPEN and not self._pending):
             self._end_connection()
         else:
-            self._timeout_at = self._clock() + self.limits.http1_idle_timeout
+            self.wake_at = self._clock() + self.limits.http1_idle_timeout
         self.mark()
 
     def _end_connection(self) -> None:
         self.closed = True
-        self._release_body()
-        self._timeout_at = NEVER
+        self._body.clear()
+        self.release_upload()
+        self.wake_at = NEVER
         self._pending.clear()
         current, self._current = self._current, None
         if current is not None:
@@ -563,10 +570,8 @@ class Http1Connection:
         return data
 
     def wake(self, now: float) -> None:
-        """Let a waiting body in, and close a connection that is idle or incomplete for too long."""
-        if now >= self._retry_at:
-            self._admit_body(now)
-        if now >= self._timeout_at and not self.closed:
+        """Close a connection that is idle or incomplete for too long."""
+        if now >= self.wake_at and not self.closed:
             if self._target or self._body_size:
                 self._out.append(self._head(Response(408), 0, keep_alive=False))
             self._end_connection()

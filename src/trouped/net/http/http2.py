@@ -66,7 +66,6 @@ __all__ = [
 ]
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-UPLOAD_BYTES_MAX: Final = 32 << 20
 NEVER: Final = float("inf")
 CONTROL_EVENTS: Final = (PingReceived, PingAcknowledged, SettingsReceived, StreamReset)
 """The types of event that the owner passes to `Http2Connection.control`."""
@@ -107,7 +106,6 @@ class Limits:
     # The initial flow-control window of a stream. Larger requests are admitted by uploads.py.
     stream_window: int = 65_535
     connection_window: int = 4 * 1024 * 1024
-    upload_bytes_max: int = UPLOAD_BYTES_MAX  # of the large requests being received at once
     # The bytes of incomplete messages that a connection may buffer, mostly the first window of each
     # request that awaits admission. The call that exceeds this limit is rejected.
     assembly_bytes_max: int = 256 * 1024 * 1024
@@ -140,7 +138,6 @@ class Limits:
         """
         biggest = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         return cls(
-            upload_bytes_max=UPLOAD_BYTES_MAX // (8 if config.saves_memory else 1),
             message_bytes_max=biggest,
             http1_body_bytes_max=2 * biggest,
             concurrent_streams=config.max_concurrent_streams or _STREAMS_UNLIMITED,

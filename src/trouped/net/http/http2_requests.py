@@ -62,7 +62,7 @@ class HttpStreams:
         """Whether to send GOAWAY, so that the client opens a new connection for later requests."""
         self._held = 0  # bytes of incomplete bodies
 
-    def open(self, event: RequestReceived, now: float) -> None:
+    def open(self, event: RequestReceived) -> None:
         """Start a request from its headers, and dispatch it if it has no body."""
         stream_id = event.stream_id
         if len(self.streams) >= self.limits.http2_requests_max:
@@ -74,13 +74,13 @@ class HttpStreams:
         stream = self.streams[stream_id] = HttpStream(self, stream_id, event.headers)
         headers = stream.request.headers
         if event.end_stream:
-            self.complete(stream_id, now)
+            self.complete(stream_id)
         elif _declared_length(headers) > self.limits.http1_body_bytes_max:
-            self._refuse(stream, 413, now)
+            self._refuse(stream, 413)
         elif headers.get("expect", "").lower() == "100-continue":
             self.http2.send_continue(stream_id)
 
-    def receive(self, stream_id: int, data: bytes, now: float) -> None:
+    def receive(self, stream_id: int, data: bytes) -> None:
         """Buffer a part of a request's body."""
         stream = self.streams.get(stream_id)
         if stream is None or stream.body is None:
@@ -89,43 +89,46 @@ class HttpStreams:
         self._held += len(data)
         limits = self.limits
         if len(stream.body) > limits.http1_body_bytes_max:
-            self._refuse(stream, 413, now)
+            self._refuse(stream, 413)
         elif self._held > limits.assembly_bytes_max:
-            self._refuse(stream, 429, now)
-        elif 4 * len(stream.body) >= limits.stream_window:  # before the first WINDOW_UPDATE
+            self._refuse(stream, 429)
+        else:
             size = _declared_length(stream.request.headers) or limits.http1_body_bytes_max
-            self._uploads.announce(stream_id, size, now)
+            self._uploads.arrived(stream_id, len(stream.body), size, self._refuse_slow)
 
-    def complete(self, stream_id: int, now: float) -> None:
+    def _refuse_slow(self, stream_id: int) -> None:
+        self._refuse(self.streams[stream_id], 429)
+
+    def complete(self, stream_id: int) -> None:
         """Serve a request that has arrived in full."""
         stream = self.streams.get(stream_id)
         if stream is None or stream.body is None:
             return
         request = stream.request
         request.body = bytes(stream.body)
-        self._drop_body(stream, now)
+        self._drop_body(stream)
         self._routes.handle(request)
         if self.http2.draining:
             request.drain()
 
-    def _refuse(self, stream: HttpStream, status: int, now: float) -> None:
-        self._drop_body(stream, now)
+    def _refuse(self, stream: HttpStream, status: int) -> None:
+        self._drop_body(stream)
         stream.request.reply(refusal(status))
         self.answered_early(stream.id)
 
-    def _drop_body(self, stream: HttpStream, now: float) -> None:
+    def _drop_body(self, stream: HttpStream) -> None:
         if stream.body is not None:
             self._held -= len(stream.body)
             stream.body = None
-            self._uploads.release(stream.id, now)
+            self._uploads.release(stream.id)
 
-    def close(self, stream_id: int, now: float) -> bool:
+    def close(self, stream_id: int) -> bool:
         """Remove a stream that has ended; return False if it was not a plain HTTP stream."""
         stream = self.streams.pop(stream_id, None)
         if stream is None:
             return False
         self.blocked.pop(stream_id, None)
-        self._drop_body(stream, now)
+        self._drop_body(stream)
         stream.request.cancel()
         del stream.request  # breaks a reference cycle; the garbage collector may be disabled
         return True

@@ -1,89 +1,73 @@
-"""Flow control that limits how many large requests one HTTP/2 connection receives at a time.
+"""Applies the upload budget (upload_budget.py) to one HTTP/2 connection, by flow control.
 
-A client interleaves the frames of its concurrent requests, so the requests all complete at about
-the same time. Without a limit, the server would have to buffer all of them at once, which would
-take unbounded memory.
-
-A request is *large* if it is longer than a stream's initial flow-control window. A large request is
-*admitted*, which means that its window is opened, only if all admitted requests fit in
-`upload_bytes_max` and the server's budget has room (upload_budget.py). Other large requests wait
-with a closed window, first come, first served. Small requests and open streaming calls are never
-delayed.
+A request is *large* if it is longer than a stream's initial flow-control window. Its window then
+opens only as far as the budget allows. Small requests and open streaming calls are never delayed.
 """
 
 from __future__ import annotations
 
-from trouped.net.http.http2 import NEVER, Http2Connection, Limits
-from trouped.net.http.upload_budget import UploadBudget
+from collections.abc import Callable
+from functools import partial
+
+from trouped.net.http.http2 import Http2Connection
+from trouped.net.http.upload_budget import Upload, UploadBudget
 
 
 class Uploads:
-    """Decides which large requests of one HTTP/2 connection may be received now, and which wait.
+    """The large requests that one HTTP/2 connection is receiving. `mark()` asks for a flush."""
 
-    The owner must call `admit` when the clock reaches `wake_at`.
-    """
+    __slots__ = ("_budget", "_http2", "_mark", "_window", "streams")
 
-    __slots__ = ("_budget", "_bytes", "_http2", "_limits", "_waiting", "sizes", "wake_at")
-
-    def __init__(self, http2: Http2Connection, limits: Limits, budget: UploadBudget) -> None:
+    def __init__(
+        self, http2: Http2Connection, window: int, budget: UploadBudget, mark: Callable[[], None]
+    ) -> None:
         self._http2 = http2
-        self._limits = limits
+        self._window = window
         self._budget = budget
-        self.sizes: dict[int, int] = {}  # of admitted and waiting requests
-        self._waiting: dict[int, None] = {}
-        self._bytes = 0  # the sum of the admitted sizes
-        self.wake_at = NEVER
+        self._mark = mark
+        self.streams: dict[int, Upload] = {}
 
-    def announce(self, stream_id: int, size: int, now: float) -> None:
-        """Record that a stream's request will have `size` bytes, and admit it or make it wait.
+    def arrived(
+        self, stream_id: int, received: int, size: int, refuse: Callable[[int], None]
+    ) -> None:
+        """Note that `received` bytes of a request of `size` bytes have arrived.
 
-        Small requests, and repeated calls for the same stream, are ignored.
+        `refuse(stream_id)` is called if the request must give up its memory.
         """
-        if stream_id in self.sizes or size <= self._limits.stream_window:
-            return
-        self.sizes[stream_id] = size
-        self._waiting[stream_id] = None
-        self._admit_in_turn(now)
-        if stream_id in self._waiting:
+        upload = self.streams.get(stream_id)
+        if upload is None:
+            if size <= self._window:
+                return
+            upload = self.streams[stream_id] = Upload(
+                self,
+                size,
+                allowed=self._window,
+                on_allowed=partial(self._open_window, stream_id),
+                refuse=partial(refuse, stream_id),
+                step_at=self._budget.clock(),
+            )
             self._http2.set_stream_window(stream_id, 0)
+        self._budget.arrived(upload, received)
 
-    def release(self, stream_id: int, now: float) -> None:
-        """Remove a request that is complete or cancelled, and admit the next ones."""
-        size = self.sizes.pop(stream_id, 0)
-        if stream_id in self._waiting:
-            del self._waiting[stream_id]
+    def _open_window(self, stream_id: int) -> None:
+        # A size of 0 takes back nothing that the client may send, but stops libnghttp2 from
+        # renewing the window. From an increase, libnghttp2 subtracts the earlier decrease.
+        upload = self.streams[stream_id]
+        if upload.allowed < upload.size:
+            self._http2.set_stream_window(stream_id, upload.allowed)
+            self._http2.set_stream_window(stream_id, 0)
         else:
-            self._bytes -= size
-            self._budget.release((self, stream_id))
-        self._admit_in_turn(now)
+            self._http2.set_stream_window(stream_id, upload.size + self._window)
+        self._mark()
+
+    def release(self, stream_id: int) -> None:
+        """Remove a request that is complete or cancelled, if it is large."""
+        if (upload := self.streams.pop(stream_id, None)) is not None:
+            self._budget.release(upload)
 
     def lost(self) -> None:
         """Remove all requests, because the client has disconnected."""
-        for stream_id in self.sizes:
-            self._budget.release((self, stream_id))
-        self.sizes.clear()
-        self._waiting.clear()
-
-    def _admit_in_turn(self, now: float) -> None:
-        if not self._waiting or self.wake_at != NEVER:
-            return
-        if self._budget.has_waiters(now):
-            self.wake_at = self._budget.next_try(now)
-        else:
-            self.admit(now)
-
-    def admit(self, now: float) -> None:
-        """Open the flow-control windows of the waiting requests for which there is room."""
-        self.wake_at = NEVER
-        while self._waiting:
-            stream_id = next(iter(self._waiting))
-            size = self.sizes[stream_id]
-            if self._bytes and self._bytes + size > self._limits.upload_bytes_max:
-                return
-            if not self._budget.reserve((self, stream_id), size, now):
-                self.wake_at = self._budget.next_try(now)
-                return
-            del self._waiting[stream_id]
-            self._bytes += size
-            # libnghttp2 subtracts the earlier decrease from an increase before it sends the update.
-            self._http2.set_stream_window(stream_id, size + self._limits.stream_window)
+        if self.streams:
+            self._budget.release(*self.streams.values())
+            self.streams.clear()
+        self._mark = lambda: None  # breaks a reference cycle; the garbage collector may be disabled

@@ -15,7 +15,6 @@ import ssl
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 import uvloop
@@ -55,6 +54,7 @@ from trouped.proxy.grpc.keepalive import Renewals
 from trouped.proxy.grpc.namespace import Namespace
 from trouped.proxy.grpc.watches import Watches
 
+UPLOAD_BYTES_MAX: Final = 32 * 1024 * 1024
 REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest request accepted from a client; grpc-go's default."""
 
@@ -258,7 +258,7 @@ class GrpcProxy:
             intercept=None,
             identify=credentials,
             holds=False,
-            upload_budget=UploadBudget(inf, lambda: False),  # each connection has its own limits
+            upload_budget=UploadBudget(UPLOAD_BYTES_MAX, lambda: False, loop.time, loop.call_later),
             backlog=Backlog(lambda: None),
         )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.api.connections import make_http1, uncongested_budget
+from tests.support.api.connections import make_http1
 from tests.support.api.wire import Clock
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.messages import Request, Response
@@ -716,34 +716,3 @@ def test_spaces_after_a_header_value_do_not_count() -> None:
     answer = Site().send(b"POST /echo HTTP/1.1\r\nHost: x \t\r\nContent-Length: 1 \r\n\r\na")
 
     assert body_of(answer) == b"a"
-
-
-@pytest.mark.parametrize("disconnects", [False, True])
-def test_a_large_body_is_not_read_while_another_has_the_budget(disconnects: bool) -> None:
-    budget, half = uncongested_budget(300_000), bytes(100_000)
-    first, second = Site(upload_budget=budget), Site(upload_budget=budget)
-    for site in (first, second):
-        site.send(b"POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n" + half)
-    second.connection.wake(second.connection.wake_at)
-    assert (first.connection.reading, second.connection.reading) == (True, False)
-
-    if disconnects:
-        first.connection.lost()
-    else:
-        assert body_of(first.send(half)) == 2 * half
-    second.connection.wake(second.connection.wake_at)
-
-    assert second.connection.reading
-    assert body_of(second.send(half)) == 2 * half
-    assert second.connection.wake_at == second.clock.now + Limits().http1_idle_timeout
-
-
-def test_a_body_of_unknown_length_needs_the_budget_for_the_largest() -> None:
-    budget, half = uncongested_budget(300_000), bytes(100_000)
-    first, second = Site(upload_budget=budget), Site(upload_budget=budget)
-    head = b"POST /echo HTTP/1.1\r\nHost: x\r\n"
-
-    first.send(head + b"Content-Length: 200000\r\n\r\n" + half)
-    second.send(head + b"Transfer-Encoding: chunked\r\n\r\nfffff\r\n" + half)
-
-    assert (first.connection.reading, second.connection.reading) == (True, False)

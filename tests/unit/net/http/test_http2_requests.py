@@ -74,17 +74,6 @@ def test_a_handler_sees_host_query_and_joined_headers() -> None:
     assert request.query == {"a": ["1"]}
 
 
-def test_many_large_bodies_are_received_in_bounded_memory() -> None:
-    site = Site(Limits(upload_bytes_max=3_000_000, assembly_bytes_max=6_000_000))
-    body = bytes(1_000_000)
-
-    for _ in range(20):
-        site.begin(b"POST", b"/later", body=body)
-    site.exchange()
-
-    assert [request.body for request in site.waiting] == [body] * 20
-
-
 @pytest.mark.parametrize("declared", [(), ((b"content-length", b"300000"),)])
 def test_a_body_that_is_too_large_gets_413(declared: tuple[tuple[bytes, bytes], ...]) -> None:
     site = Site(Limits(http1_body_bytes_max=100_000))
