@@ -56,7 +56,7 @@ from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import fit_windows, make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
-from trouped.actors.raft_node.log import BACKLOG_BYTES_MAX, DurableLog
+from trouped.actors.raft_node.log import DurableLog
 from trouped.actors.raft_node.origin_keeper import OriginKeeper
 from trouped.actors.raft_node.peer_receiver import PeerReceiver
 from trouped.actors.raft_node.peer_sender import PeerSender
@@ -80,11 +80,9 @@ from trouped.actors.shared.transport_state import TransportState
 from trouped.environment import env
 from trouped.policy.early_commits import EARLY_COMMIT_RELEASE, may_commit_early
 from trouped.policy.egress import Outlet
-from trouped.policy.memory import raft_log_capacity
 from trouped.raft.election_timer import ElectionTimer
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry, EntryType
-from trouped.transport.local.cgroup import usable_memory_bytes
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
@@ -187,14 +185,13 @@ class RaftNode(Actor):
         self._catch_up = CatchUp(node, recovered.wal, wake_at, self.log)
         self._apply_queue = ApplyQueue(
             raft,
+            recovered.wal,
             self._clients,
             partial(self.send, "applier"),
             partial(self.links.is_open, "applier"),
             wake_at,
         )
-        capacity = raft_log_capacity(usable_memory_bytes(), self.context.config)
-        self._log_capacity = capacity
-        self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log, capacity)
+        self._snapshot_sends = SnapshotSends(node, self._send_snapshot)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._replicator = Replicator(node, wake_at)
         self._reads = PendingReads(node)
@@ -202,6 +199,7 @@ class RaftNode(Actor):
             node,
             self._replicator,
             may_append=ConfChangeFilter(node, self.context, self._peers),
+            make_room=self._disk.make_room,
             remind=self._apply_queue.remind,
             dropped=partial(self.count, RaftMetric.PROPOSALS_FAILED),
         )
@@ -403,9 +401,7 @@ class RaftNode(Actor):
             is_applier_behind=is_behind,
         )
         self._mover.tick(now)
-        is_full = log.size_bytes > min(BACKLOG_BYTES_MAX, self._log_capacity)
-        self._receiver.refuses_entries = is_full and is_behind
-        self._receiver.refuses_catch_up = is_full and log.applied < log.committed
+        self._receiver.refuses_entries = is_behind and log.applied < log.evicted_index
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):

@@ -51,7 +51,7 @@ class AppliedProgress:
         if not log.applied < index <= log.written_index:
             return
         for position in [each for each in log.conf_indexes if each <= index]:
-            (entry,) = log.entries(position, position)
+            entry = log.conf_change(position)
             change = decode(entry.type, entry.data)
             self._disk.conf_applied(position, self._node.apply_conf_change(change))
             self._sender.membership_changed(position)
@@ -63,4 +63,4 @@ class AppliedProgress:
         """Record that the database is durable up to an index, and compact the Raft log if due."""
         self.advance_to(index)
         if index <= self._log.applied:
-            self._disk.cover(index, self._applier.requests, self._snapshot_sends.kept_from)
+            self._disk.cover(index, self._applier.requests, self._snapshot_sends.kept_from())

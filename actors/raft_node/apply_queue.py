@@ -3,12 +3,12 @@
 Whenever the stream to the applier is opened, sending starts after the applier's applied index. A
 follower sends entries at most once per LAZY_SECONDS, unless one of its clients waits for them
 (actors/runtime/batching.py). A leader delays none, because its lessor answers for the leases of the
-whole cluster.
+whole cluster. Entries that have been evicted from memory are read back from disk.
 
 Invariants:
 
 - Entries are sent in order, once per stream, and only when they are committed and durable here.
-- The bytes that are sent but not yet applied never exceed APPLY_BYTES_MAX by more than one batch.
+- The bytes that are sent but not yet applied never exceed APPLY_BYTES_MAX by more than one entry.
 """
 
 from __future__ import annotations
@@ -21,10 +21,15 @@ from typing import Final
 from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.peering.codec import columns
 from trouped.actors.raft_node.batching.client_activity import ClientActivity
+from trouped.actors.raft_node.catch_up import STEP_BYTES
 from trouped.actors.runtime.batching import LAZY_SECONDS
 from trouped.raft.node import Raft
 from trouped.raft.ready import Ready
 from trouped.raft.roles import LEADER
+from trouped.raft.size import limit_size
+from trouped.raft.state import Entry
+from trouped.storage.wal.log import Wal
+from trouped.storage.wal.read_back import Cursor
 
 APPLY_BYTES_MAX: Final = 16 << 20
 APPLY_MESSAGES_MAX: Final = 4096
@@ -37,6 +42,7 @@ class ApplyQueue:
     def __init__(
         self,
         raft: Raft,
+        wal: Wal,
         clients: ClientActivity,
         send: Callable[[object, int], bool],
         is_open: Callable[[], bool],
@@ -48,6 +54,8 @@ class ApplyQueue:
         """
         self._raft = raft
         self._log = raft.log
+        self._wal = wal
+        self._cursor: Cursor | None = None
         self._clients = clients
         self._send = send
         self._is_open = is_open
@@ -113,7 +121,10 @@ class ApplyQueue:
             and len(self._sizes) < APPLY_MESSAGES_MAX
         ):
             first = sent_index + 1
-            terms, kinds, datas = columns(log.entries(first, last, APPLY_BYTES_MAX))
+            read = log.entries if first > log.evicted_index else self._read_back
+            terms, kinds, datas = columns(
+                read(first, last, APPLY_BYTES_MAX - self.outstanding_bytes)
+            )
             count, size = len(datas), sum(map(len, datas))
             self.sent_index = sent_index = sent_index + count
             # If a full edge drops it, the applier sees the gap and opens a new stream.
@@ -123,6 +134,15 @@ class ApplyQueue:
             self.outstanding_bytes += size
         if self._first_awaited <= sent_index:
             self._first_awaited = inf if self._last_awaited <= sent_index else sent_index
+
+    def _read_back(self, first: int, last: int, max_size: int) -> tuple[Entry, ...]:
+        """Like RaftLog.entries, for evicted entries. Damage ends the raft node, as in a replay."""
+        cursor = self._cursor or Cursor(self._wal, STEP_BYTES)
+        while not (found := cursor.read(first, 1)):
+            pass
+        entries = limit_size(tuple(found[: last + 1 - first]), max_size)
+        self._cursor = cursor if entries[-1].index < self._log.evicted_index else None
+        return entries
 
     def _install(self) -> None:
         """Make the applier install the latest snapshot, because its next entries are compacted."""

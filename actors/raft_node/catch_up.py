@@ -7,16 +7,15 @@ log. If the entries are gone or damaged, the follower gets a snapshot. So does a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
 from trouped.raft.errors import CompactedError
 from trouped.raft.progress import Progress
 from trouped.raft.raw_node import RawNode
 from trouped.raft.size import limit_size, payload_size
-from trouped.raft.state import Entry
 from trouped.storage.wal.log import Wal
-from trouped.storage.wal.read_back import UNREADABLE, read_back
+from trouped.storage.wal.read_back import UNREADABLE, Cursor
 from trouped.transport.local.log import Logger
 
 STEP_BYTES: Final = 256 << 10
@@ -26,26 +25,6 @@ BUSY_SECONDS: Final = 0.1
 """For how long after a write that pace applies."""
 STEPS_MAX: Final = 32
 """The most steps in one turn. More than one is taken only to outpace large writes."""
-
-
-class _Cursor:
-    """One follower's position in the segments, with the entries that have been read ahead."""
-
-    def __init__(self, wal: Wal) -> None:
-        self._wal = wal
-        self._steps: Iterator[list[Entry]] | None = None
-        self._first = 0
-        self._entries: list[Entry] = []  # they start at `_first`
-
-    def read(self, index: int) -> list[Entry]:
-        """Return some entries from `index` on, possibly none yet. Raises one of UNREADABLE."""
-        if self._steps is None or not 0 <= index - self._first <= len(self._entries):
-            self._steps, self._entries = read_back(self._wal, index, STEP_BYTES), []
-        del self._entries[: index - self._first]
-        self._first = index
-        if len(self._entries) < 2:
-            self._entries += next(self._steps)
-        return self._entries
 
 
 class CatchUp:
@@ -60,7 +39,7 @@ class CatchUp:
         self._wal = wal
         self._wake_at = wake_at
         self._log = log
-        self._cursors: dict[int, _Cursor] = {}
+        self._cursors: dict[int, Cursor] = {}
         self._has_sent = False
         self._bytes_written = 0
         self._busy_until = self._due_at = 0.0
@@ -96,24 +75,30 @@ class CatchUp:
         """Read or send a follower's next entries; return the cost in bytes."""
         raft, log = self._raft, self._raft.log
         previous, peer = progress.next - 1, {"remote-peer-id": f"{member:x}"}
-        if (term := log.term(previous)) is not None:
+        term = log.term(previous)
+        if term is not None and previous >= log.evicted_index:
             entries = log.entries(progress.next, log.last_index, min(STEP_BYTES, raft.max_msg_size))
         else:
-            cursor = self._cursors.get(member) or _Cursor(self._wal)
+            cursor = self._cursors.get(member) or Cursor(self._wal, STEP_BYTES)
+            extra = int(term is None)  # the previous entry is read only for its term
             try:
-                found = cursor.read(previous)
+                found = cursor.read(progress.next - extra, 1 + extra)
             except UNREADABLE as error:
                 if not isinstance(error, CompactedError):
                     self._log.warning("cannot read back Raft log entries", error=str(error), **peer)
                 self._cursors.pop(member, None)
-                self._node.send_snapshot(member)
+                if log.snapshot.metadata.index:
+                    self._node.send_snapshot(member)
+                else:  # a checkpoint brings the first snapshot; try again after a heartbeat
+                    raft.behind.remove(member)
                 return 0
             if member not in self._cursors:
                 self._cursors[member] = cursor
                 self._log.info("sending entries from the Raft log on disk", index=previous, **peer)
-            if len(found) < 2:
+            if len(found) <= extra:
                 return STEP_BYTES
-            term, entries = found[0].term, limit_size(tuple(found[1:]), raft.max_msg_size)
+            term = found[0].term if term is None else term
+            entries = limit_size(tuple(found[extra:]), raft.max_msg_size)
         self._node.catch_up(member, term, entries)
         self._has_sent = True
         return payload_size(entries)

@@ -36,7 +36,8 @@ def recover_origin(
     """Return the stored origin, after bringing it in line with the Raft log. Raises OSError."""
     data_dir = context.data_dir
     origin = stored = read_origin(data_dir)
-    has_had_leader = (replay.entries[-1] if replay.entries else replay.snapshot).term > 1
+    last_term, _ = replay.end
+    has_had_leader = last_term > 1
     if origin == UNKNOWN and not has_had_leader and not has_join_info(data_dir):
         database = data_dir / "member" / "db"
         origin = _of_restored(database, note_progress) if replay.snapshot.index else EMPTY

@@ -54,10 +54,10 @@ class StoppedMember:
         index, conf_state, snapshot = applied.index, applied.conf_state, replay.snapshot
         if snapshot.index > index:  # the snapshot is not installed yet
             index, conf_state = snapshot.index, snapshot.conf_state
-        self._later = wal.entries(index + 1, wal.last_index + 1)
+        entries = (*replay.evicted.changes.values(), *replay.entries)
+        self._later = [entry for entry in entries if entry.index > index]
         self._voters, self._learners = members_after(conf_state, self._later)
-        last = replay.entries[-1] if replay.entries else snapshot
-        self._log_end = last.term, last.index
+        self._log_end = replay.end
 
     def survivor(self, name: str, token_digest: str) -> Survivor:
         """Return what a survey needs to know of this member."""
@@ -109,7 +109,9 @@ def stopped_member(log: Path, database: Path) -> Iterator[StoppedMember]:
         with closing(Reader(database)) as reader, reader.view() as view:
             members = tuple(view.members())
             applied = AppliedMembership(view.applied_index, view.conf_state, members, view.past())
-    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True)
+    wal, replay = Wal.open(
+        log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True, memory_bytes=0
+    )
     with closing(wal):
         yield StoppedMember(wal, replay, applied)
 

@@ -16,7 +16,9 @@ def identity(log: Path) -> tuple[int, int]:
 
     Raises any error from opening the Raft log.
     """
-    wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True)
+    wal, replay = Wal.open(
+        log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True, memory_bytes=0
+    )
     wal.close()
     member, cluster = msgpack.unpackb(replay.metadata)
     return member, cluster

@@ -1,4 +1,4 @@
-"""Keeps the Raft core's log on disk, and compacts both.
+"""Keeps the Raft core's log on disk, bounds the part that is in memory, and compacts both.
 
 1. Entries have been passed to write(2) when `write` returns, and are durable when `sync` returns.
 2. A snapshot's record is synced before any message that refers to the snapshot is sent.
@@ -6,6 +6,8 @@
    follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
 4. Compacted entries stay on disk while a peer can catch up from them (retention.py).
 5. A sync counts only for a file that still has its name.
+6. Entries are evicted from memory once a record on disk says that they are committed, because only
+   then can they be read back. That depends on no other actor (see "Memory" in actors/DESIGN.md).
 """
 
 from __future__ import annotations
@@ -28,15 +30,14 @@ from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.environment import env
 from trouped.policy.egress import Outlet
 from trouped.raft.node import Raft
-from trouped.raft.size import payload_size
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
+from trouped.storage.fs.files import scaled
 from trouped.storage.wal.errors import WalSpaceError
 from trouped.storage.wal.log import Wal
 
-MEMORY_BYTES_MAX: Final = 32 << 20
-BACKLOG_BYTES_MAX: Final = 4 * MEMORY_BYTES_MAX
-"""A follower whose applier is stalled takes no entries beyond this, as it cannot compact them."""
-TAIL_BYTES: Final = 16 << 20
+MEMORY_BYTES_MAX: Final = scaled(16 << 20)
+"""The bound on the entries in memory. It is the same on all members, because a follower must hold
+whatever its leader has not committed."""
 FAST_SYNC_NS: Final = 5_000_000
 PREPARE_BYTES: Final = 1 << 20
 PREPARE_SLICES: Final = 4
@@ -53,6 +54,7 @@ class DurableLog:
         self.wal = wal
         wal.outgrows = True
         self._log = log = raft.log
+        wal.unindex(log.evicted_index + 1)
         self.retention = Retention(actor, raft, wal)
         self._configurations = [(log.applied, conf_state)]
         self._snapshot_index = log.snapshot.metadata.index  # the last one that is recorded on disk
@@ -67,7 +69,7 @@ class DurableLog:
         self._writes = Histogram(actor.shm, actor.name, RaftMetric.WAL_WRITE)
         self._sync_times_ns: list[int] = []  # since the metrics were published
         self._write_times_ns: list[int] = []
-        self._written: list[Entry] = []
+        self._written_count = self._written_bytes = 0
         self._preparer = env.executor("log-prepare")
         self._preparing: Future[None] | None = None
         self.sync_ns = 0
@@ -88,7 +90,26 @@ class DurableLog:
         except WalSpaceError as error:
             self._retry(lambda: self.wal.append(entries, hard_state), error)
         self._write_times_ns.append(self.wal.write_ns)
-        self._written += entries
+        self._written_count += len(entries)
+        for entry in entries:
+            self._written_bytes += len(entry.data)
+        if self._log.size_bytes > MEMORY_BYTES_MAX:
+            self._evict()
+
+    def make_room(self) -> bool:
+        """Evict committed entries. Return whether a leader may append another entry."""
+        log, state = self._log, self.wal.hard_state
+        if log.size_bytes > MEMORY_BYTES_MAX:
+            self._evict()
+        if log.size_bytes > MEMORY_BYTES_MAX and state.commit < log.committed:
+            self.write((), HardState(state.term, state.vote, log.committed))
+        return log.size_bytes <= MEMORY_BYTES_MAX
+
+    def _evict(self) -> None:
+        log = self._log
+        # Evicting an eighth at once spares most writes this work.
+        log.evict(log.before_tail(MEMORY_BYTES_MAX * 7 // 8, self.wal.hard_state.commit))
+        self.wal.unindex(log.evicted_index)
 
     def sync(self) -> None:
         """Make everything that was written durable."""
@@ -184,10 +205,11 @@ class DurableLog:
             return
         self._writes.observe_all(self._write_times_ns)
         self._syncs.observe_all(self._sync_times_ns)
-        self._actor.count(RaftMetric.WAL_ENTRIES, len(self._written))
+        self._actor.count(RaftMetric.WAL_ENTRIES, self._written_count)
         self._shared.sync_ns = self.sync_ns
-        self._shared.wal_bytes += payload_size(self._written)
-        self._write_times_ns, self._sync_times_ns, self._written = [], [], []
+        self._shared.wal_bytes += self._written_bytes
+        self._write_times_ns, self._sync_times_ns = [], []
+        self._written_count = self._written_bytes = 0
 
     def prepare(self) -> None:
         """Preallocate part of the next segment on a thread, so that no write or heartbeat waits."""
@@ -211,19 +233,18 @@ class DurableLog:
         """Record the configuration that is in effect from an applied index on."""
         self._configurations.append((index, conf_state))
 
-    def cover(self, index: int, requests: int, kept_from: Callable[[int], float]) -> None:
+    def cover(self, index: int, requests: int, kept_from: float) -> None:
         """Record that the database is durable up to `index`, and compact the Raft log if due.
 
         Compaction is due when --snapshot-count more requests have been applied, or when the entries
-        use too much memory, or more of the disk than is left.
+        take twice what the memory holds, or more of the disk than is left.
 
-        `requests` is the total number of requests that this member has applied. `kept_from(bytes)`
-        takes the size of the entries in memory, and returns the index after which followers still
-        need the entries (snapshot_sends.py).
+        `requests` is the total number of requests that this member has applied. Followers still
+        need the entries after `kept_from` (snapshot_sends.py).
         """
         log, free_bytes = self._log, self.wal.free_bytes()
-        divisor = 2 if self._config.saves_memory else 1
-        full = log.size_bytes > min(MEMORY_BYTES_MAX // divisor, free_bytes)
+        size_bytes = log.evicted.size_bytes + log.size_bytes
+        full = size_bytes > min(2 * MEMORY_BYTES_MAX, free_bytes)
         if index <= log.snapshot.metadata.index or index < self._configurations[0][0]:
             return
         is_due = full or self._damaged_segment in self.wal.numbers
@@ -243,25 +264,17 @@ class DurableLog:
         self._snapshot_index, log.snapshot = index, snapshot
         keep_from = index - self._config.snapshot_catchup_entries
         if full:
-            tail_bytes = min(TAIL_BYTES // divisor, (free_bytes + log.size_bytes) // 4)
-            keep_from = max(keep_from, self._before_tail(index, tail_bytes))
-        log.compact(int(min(keep_from, kept_from(log.size_bytes))))
+            keep_from = max(keep_from, log.before_tail((free_bytes + size_bytes) // 4, index))
+        if kept_from < keep_from and free_bytes < self.wal.unreleased_bytes:
+            self._actor.log.warning(
+                "stopped retaining Raft log entries for in-flight snapshots: the disk is filling up"
+            )
+            kept_from = keep_from
+        log.compact(int(min(keep_from, kept_from)))
+        self.wal.unindex(log.evicted_index)
         self.retention.release(log.first_index - 1)
         failpoints.hit("raftAfterWALRelease")
         self._shared.wal_resume_at = self.wal.resume_at
         self._actor.metric(RaftMetric.SNAPSHOT_INDEX, index)
         self._actor.log.info("saved snapshot to disk", snapshot_index=index)
         self._actor.log.info("compacted Raft logs", compact_index=log.first_index - 1)
-
-    def _before_tail(self, index: int, tail_bytes: int) -> int:
-        """Return the compaction index that leaves `tail_bytes` of entries in memory.
-
-        The result is never above `index`.
-        """
-        log = self._log
-        position, excess = log.first_index - 1, log.size_bytes - tail_bytes
-        for entry in log.entries(log.first_index, index):
-            if excess <= 0:
-                break
-            position, excess = entry.index, excess - len(entry.data)
-        return position

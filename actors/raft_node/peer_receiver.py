@@ -58,9 +58,7 @@ class PeerReceiver:
         self._reject_log = reject_log
         self._takes_report = takes_report
         self.refuses_entries = False
-        """Set while this member has no memory for more entries."""
-        self.refuses_catch_up = False
-        """Set while old entries, for which no client waits, arrive faster than they are applied."""
+        """Set while entries would only fill the disk, because the applier is stalled."""
         is_debugged = actor.context.config.enable_faults
         self._observed = actor.debugger.on_raft if is_debugged else actor.observer.peer_received
 
@@ -92,10 +90,7 @@ class PeerReceiver:
         elif type(message) is MsgReadIndex:
             self._replicator.has_readers(message.from_, env.monotonic())
             self._reads.add_forwarded(message)
-        elif not (
-            type(message) is MsgApp
-            and (self.refuses_entries or (self.refuses_catch_up and _is_catch_up(message)))
-        ):
+        elif not (self.refuses_entries and type(message) is MsgApp):
             try:
                 self._node.step(message)
             except StepPeerNotFoundError:  # it was removed, or its addition is not applied yet
@@ -107,7 +102,3 @@ class PeerReceiver:
                 self._replicator.acknowledged(sender, env.monotonic())
             elif type(message) is MsgHeartbeatResp:
                 self._replicator.confirmed(sender, env.monotonic())
-
-
-def _is_catch_up(message: MsgApp) -> bool:
-    return message.index + len(message.entries) < message.commit

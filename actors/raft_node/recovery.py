@@ -28,6 +28,7 @@ from trouped.actors.peering.joining import delete_join_info, log_directory, read
 from trouped.actors.peering.origin_file import read_origin
 from trouped.actors.peering.rolled_back import refuse_if_rolled_back, stop_as_rolled_back
 from trouped.actors.raft_node.first_origin import begin_origin, recover_origin
+from trouped.actors.raft_node.log import MEMORY_BYTES_MAX
 from trouped.actors.raft_node.retention import SPARE_BYTES, is_enabled
 from trouped.base.actor_config import ActorConfig
 from trouped.environment import env, external
@@ -105,7 +106,13 @@ def recover(
     size = scaled(SEGMENT_BYTES)
     retain = is_enabled(context.config) and files.free_bytes(directory) >= SPARE_BYTES
     opening = partial(
-        Wal.open, directory, files, segment_bytes=size, resume_at=resume_at, retain=retain
+        Wal.open,
+        directory,
+        files,
+        segment_bytes=size,
+        resume_at=resume_at,
+        retain=retain,
+        memory_bytes=MEMORY_BYTES_MAX,
     )
     wal, replay = retry_while_disk_full(opening, wait)
     member_id, cluster_id = msgpack.unpackb(replay.metadata)
@@ -116,7 +123,7 @@ def recover(
     if replay.cut_bytes and wal.last_index < applied_index:  # only synced entries are applied
         raise WalCorruptError(directory / wal.segments[-1], 0, "bad last record in the segment")
     stored = stored_state(replay, applied_index, conf_state)
-    if wal.first_index <= applied_index <= wal.last_index and wal.term(applied_index) != term:
+    if _logged_term(wal, replay, applied_index) not in (None, term):
         raise LogMismatchError(f"entry {applied_index} in {directory} is not the applied one")
     if context.incarnation == 1:  # only now, so that a refused start changes nothing
         extend_lineage(database.parent, directory, files)
@@ -132,6 +139,12 @@ def recover(
     return Recovered(member_id, cluster_id, wal, stored, is_first, origin)
 
 
+def _logged_term(wal: Wal, replay: Replay, index: int) -> int | None:
+    if replay.snapshot.index < index <= replay.evicted.last_index:
+        return replay.evicted.term(index)
+    return wal.term(index) if wal.first_index <= index <= wal.last_index else None
+
+
 def stored_state(replay: Replay, applied_index: int, conf_state: ConfState) -> StoredState:
     """Combine the Raft log with the database's applied index and configuration.
 
@@ -139,7 +152,7 @@ def stored_state(replay: Replay, applied_index: int, conf_state: ConfState) -> S
     """
     if replay.snapshot.index > applied_index:
         applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
-    last_index = max(replay.snapshot.index, replay.entries[-1].index if replay.entries else 0)
+    _, last_index = replay.end
     if last_index < applied_index:
         raise LogMismatchError(
             f"the log ends at index {last_index}, "
@@ -147,7 +160,9 @@ def stored_state(replay: Replay, applied_index: int, conf_state: ConfState) -> S
         )
     snapshot = Snapshot(b"", replay.snapshot)
     conf_state = conf_state if applied_index else ConfState()
-    return StoredState(replay.hard_state, snapshot, replay.entries, applied_index, conf_state)
+    return StoredState(
+        replay.hard_state, snapshot, replay.entries, applied_index, conf_state, replay.evicted
+    )
 
 
 def check_not_rolled_back(context: ActorContext, received: Message, last_index: int) -> None:

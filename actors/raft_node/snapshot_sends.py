@@ -3,8 +3,7 @@
 After installing a snapshot, a follower needs every entry that was appended while the snapshot was
 created, sent and verified. The leader retains these until the follower has them, or for
 KEPT_SECONDS after the transfer (etcd's releaseDelayAfterSnapshot). Otherwise a busy leader would
-send one snapshot after another. If the entries use too much memory, only those that are retained
-on disk remain (retention.py).
+send one snapshot after another. They are kept on disk, unless it runs short of space (log.py).
 
 A failed transfer is reported to Raft only after RETRY_SECONDS, because Raft then starts another.
 """
@@ -20,10 +19,8 @@ from trouped.actors.messages import SendSnapshot, SnapshotStatus
 from trouped.actors.peering.codec import encode_peer
 from trouped.raft.messages import MsgSnap
 from trouped.raft.raw_node import RawNode
-from trouped.transport.local.log import Logger
 
 KEPT_SECONDS: Final = 30.0
-KEPT_BYTES_MAX: Final = 512 << 20
 RETRY_SECONDS: Final = 1.0
 
 
@@ -32,10 +29,10 @@ class _Kept:
     """The range of Raft log entries that the leader retains for a follower's snapshot.
 
     The entries after `index` are kept until the follower has reached the index `goal`, or until the
-    time `until`. An `index` of inf retains nothing, and means that the memory limit was exceeded.
+    time `until`.
     """
 
-    index: float
+    index: int
     goal: int = 0
     until: float = inf
 
@@ -43,17 +40,10 @@ class _Kept:
 class SnapshotSends:
     """The leader's snapshot transfers, and the Raft log entries retained for each of them."""
 
-    def __init__(
-        self, node: RawNode, send: Callable[[SendSnapshot], bool], log: Logger, capacity: int
-    ) -> None:
-        """`send(request)` sends to the snapshotter, and returns False if it is not connected.
-
-        `capacity` is how many bytes of entries the member's memory allows.
-        """
-        self._kept_bytes_max = min(KEPT_BYTES_MAX, capacity)
+    def __init__(self, node: RawNode, send: Callable[[SendSnapshot], bool]) -> None:
+        """`send(request)` sends to the snapshotter, and returns False if it is not connected."""
         self._node = node
         self._send = send
-        self._log = log
         self._kept: dict[int, _Kept] = {}
         self._failed: dict[int, float] = {}  # when to report each failure to Raft
 
@@ -107,17 +97,6 @@ class SnapshotSends:
             else:
                 kept.index = max(kept.index, progress.match)
 
-    def kept_from(self, memory_bytes: int) -> float:
-        """Return the highest index to which the Raft log may be compacted; inf if unrestricted.
-
-        `memory_bytes` is the size of the entries in memory. Above the limit, retention ends.
-        """
-        needed = {member: kept for member, kept in self._kept.items() if kept.index < inf}
-        if needed and memory_bytes > self._kept_bytes_max:
-            self._log.warning(
-                "stopped retaining Raft log entries for in-flight snapshots: limit exceeded",
-                **{"remote-peer-ids": [f"{member:x}" for member in needed]},
-            )
-            for kept in needed.values():
-                kept.index = inf
-        return min((kept.index for kept in needed.values()), default=inf)
+    def kept_from(self) -> float:
+        """Return the highest index to which the Raft log may be compacted; inf if unrestricted."""
+        return min((kept.index for kept in self._kept.values()), default=inf)

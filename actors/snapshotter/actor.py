@@ -79,14 +79,12 @@ COPY_BYTES: Final = scaled(96 << 20)
 
 A lower value slows every put a little, while a higher value raises the worst-case latency.
 """
-# Raft log growth that triggers a checkpoint: the raft node keeps entries in memory until the
+# Raft log growth that triggers a checkpoint: the raft node keeps entries on disk until the
 # database has made them durable.
 LOG_BYTES_MAX: Final = scaled(24 << 20)
 SECONDS_MAX: Final = 2.0
 PAUSE_SECONDS: Final = 0.2
 """The least time between the starts of checkpoints."""
-SHORT_PAUSE_SECONDS: Final = 0.05
-"""The same with little memory. A fast machine adds 50 MB of entries during the longer pause."""
 PURGE_SECONDS: Final = 10.0
 PURGE_RETRY_SECONDS: Final = 0.5
 """The time between purges while a replaced database file still takes space."""
@@ -145,7 +143,7 @@ class Snapshotter(Actor):
         return (
             self._checkpoint_requested
             or self._latest.log_bytes - self._copied >= COPY_BYTES
-            or grown >= LOG_BYTES_MAX // (2 if self.context.config.saves_memory else 1)
+            or grown >= LOG_BYTES_MAX
         )
 
     @handles(SendSnapshot)
@@ -254,8 +252,7 @@ class Snapshotter(Actor):
             return
         started = env.monotonic_ns()
         logged = self._raft.wal_bytes
-        pause = SHORT_PAUSE_SECONDS if self.context.config.saves_memory else PAUSE_SECONDS
-        self._next_checkpoint = env.monotonic() + pause
+        self._next_checkpoint = env.monotonic() + PAUSE_SECONDS
         self._checkpoint_requested = False
         try:
             result = checkpointer.run()

@@ -93,6 +93,12 @@ class LogIndex:
         place = self.find(index)
         return pack_position(place.segment, place.offset)
 
+    def forget_before(self, index: int) -> None:
+        """Drop the records that precede the one with the entry at `index`."""
+        cut = max(0, bisect_right(self._firsts, index) - 1)
+        del self._firsts[:cut]
+        del self._places[:cut]
+
     def forget(self, segment: int) -> None:
         """Drop the entries stored in segments numbered below `segment`."""
         cut = bisect_left(self._places, segment << _OFFSET_BITS)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from trouped.environment import env
 from trouped.raft.errors import CompactedError, UnavailableError
+from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.files import Files
@@ -177,19 +178,22 @@ class Wal:
         from_index: int = 0,
         resume_at: int = 0,
         retain: bool = False,
+        memory_bytes: int = NO_LIMIT,
     ) -> tuple[Wal, Replay]:
         """Open and replay a Raft log. Everything in the returned Replay is durable.
 
         The Replay holds the entries above both the newest snapshot's index and `from_index`.
-        Earlier entries, from `first_index` on, remain readable through entries().
+        Earlier entries, from `first_index` on, remain readable through entries(). Instead of
+        `from_index`, pass `memory_bytes` to evict the committed entries that exceed that size.
 
         `resume_at` is a position in the Raft log before which replay may skip all records. Pass the
         value that `Wal.resume_at` had before the restart. Replay verifies the position and ignores
         it if it is wrong, so any value is safe. Raises WalMissingError, WalCorruptError,
         WalDiskError, WalSpaceError. Retained segments are dropped, unless `retain` is set.
         """
-        opening = Opening(directory, files, segment_bytes)
+        opening = Opening(directory, files, segment_bytes, memory_bytes)
         segments, state, tail, following, replay = opening.run(from_index, resume_at)
+        assert not from_index or memory_bytes == NO_LIMIT, "evicted entries would have a gap"
         wal = cls(files, segment_bytes, replay.metadata, segments, state, tail, following)
         wal.retained.recover()
         if not retain:
@@ -232,6 +236,20 @@ class Wal:
             raise CompactedError
         position = number - self._segments[0].number
         return self._segments[position].path if position >= 0 else self.retained.path(number)
+
+    def unreleased_before(self, index: int) -> int | None:
+        """Return the number of the last unreleased segment that began before an entry existed."""
+        began = (each.number for each in reversed(self._segments) if each.next_index <= index)
+        return next(began, None)
+
+    @property
+    def unreleased_bytes(self) -> int:
+        """The nominal size of the segments that are not released."""
+        return len(self._segments) * self._segment_bytes
+
+    def unindex(self, index: int) -> None:
+        """Forget where the committed entries before `index` are. read_back.py still finds them."""
+        self._state.index.forget_before(index)
 
     def free_bytes(self) -> int:
         """Return the free space of the Raft log's file system."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from trouped.raft.errors import CompactedError
@@ -34,6 +34,8 @@ UNREADABLE: Final = (CompactedError, WalCorruptError, OSError)
 
 def segment_of(wal: Wal, index: int) -> int:
     """Return the number of the segment from which on `index` must be looked for."""
+    if (number := wal.unreleased_before(index)) is not None:
+        return number
     numbers = wal.numbers
     after = bisect_right(numbers, index, key=lambda number: _header(wal, number).next_index)
     if not after:
@@ -71,6 +73,34 @@ def read_back(wal: Wal, index: int, step_bytes: int) -> Iterator[list[Entry]]:
                 index += count
         yield committed
     raise CompactedError
+
+
+class Cursor:
+    """One reader's position in the segments, with the entries that have been read ahead."""
+
+    def __init__(self, wal: Wal, step_bytes: int) -> None:
+        self._wal = wal
+        self._step_bytes = step_bytes
+        self._steps: Iterator[list[Entry]] | None = None
+        self._first = 0
+        self._entries: list[Entry] = []  # they start at `_first`
+
+    def read(self, index: int, wanted: int) -> list[Entry]:
+        """Return entries from `index` on. Takes one step if fewer than `wanted` have been read.
+
+        Raises one of UNREADABLE.
+        """
+        if self._steps is not None and 0 <= index - self._first <= len(self._entries):
+            del self._entries[: index - self._first]
+            self._first = index
+            with suppress(CompactedError):  # the segment that it has finished may be gone
+                if len(self._entries) < wanted:
+                    self._entries += next(self._steps)
+                return self._entries
+        self._steps = None
+        steps = read_back(self._wal, index, self._step_bytes)
+        self._steps, self._first, self._entries = steps, index, next(steps)
+        return self._entries
 
 
 def _records(wal: Wal, number: int, step_bytes: int) -> Iterator[list[Record]]:

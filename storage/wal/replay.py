@@ -32,6 +32,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from trouped.environment import env
+from trouped.raft.evicted import Evicted
+from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError
@@ -61,7 +63,7 @@ from trouped.storage.wal.state import LogState
 
 @dataclass(slots=True)
 class Replay:
-    """The state recovered from the Raft log. `entries` are those after the newest snapshot."""
+    """The state recovered from the Raft log. `evicted` and `entries` follow the newest snapshot."""
 
     metadata: bytes
     hard_state: HardState
@@ -69,6 +71,14 @@ class Replay:
     entries: list[Entry] = field(default_factory=list)
     cut_bytes: int = 0  # the size of the torn tail that was discarded
     resumed: bool = False  # replay started at the resume position and skipped earlier records
+    evicted: Evicted = field(default_factory=Evicted, compare=False)
+
+    @property
+    def end(self) -> tuple[int, int]:
+        """The term and index at which the Raft log ends."""
+        if self.entries:
+            return self.entries[-1].term, self.entries[-1].index
+        return self.evicted.term(self.evicted.last_index), self.evicted.last_index
 
 
 @dataclass(slots=True)
@@ -98,7 +108,10 @@ class _ReadInFullError(Exception):
 class Opening:
     """One attempt to open and recover the Raft log in a directory."""
 
-    def __init__(self, directory: Path, files: Files, segment_bytes: int) -> None:
+    def __init__(
+        self, directory: Path, files: Files, segment_bytes: int, memory_bytes: int = NO_LIMIT
+    ) -> None:
+        self._memory_bytes = memory_bytes
         self._directory = directory
         self._files = files
         self._segment_bytes = segment_bytes
@@ -149,18 +162,22 @@ class Opening:
         header = self._found[start].header
         state = LogState(header, first)
         state.keep_after = max(newest.index, from_index)
+        evicted = Evicted(newest.index, newest.term)
         for number in range(start, len(self._found) - 1):
             self._read_inner(number, state)
+            self._evict(state, evicted)
         if self._sync_failed:
             self._write_tail_again(records, reader.durable, state)
             self._close()
             self._orphans, self._found = [], []
-            fresh = Opening(self._directory, self._files, self._segment_bytes)
+            fresh = Opening(self._directory, self._files, self._segment_bytes, self._memory_bytes)
+            state.entries = []
             return fresh.run(from_index)
         state.feed(last.header.number, records)
         if self._resume is not None and not state.replaces(header):
             raise _ReadInFullError
         state.settle()
+        self._evict(state, evicted)
         if self._behind:
             start, end = self._behind[0].offset, self._behind_end
             self._write_in_place(self._found[-2], start, end, end)
@@ -174,6 +191,7 @@ class Opening:
             state.entries,
             cut,
             self._resume is not None,
+            evicted,
         )
         state.entries, state.keep_after = [], None
         while self._orphans:  # pop first, so that a failure does not close a file twice
@@ -186,6 +204,10 @@ class Opening:
             for found in self._found
         ]
         return segments, state, tail, self._next(last.header.number + 1), replay
+
+    def _evict(self, state: LogState, evicted: Evicted) -> None:
+        if self._memory_bytes < NO_LIMIT:
+            state.evict(evicted, self._memory_bytes)
 
     def _find(self) -> None:
         """Open the newest consecutively numbered segments, and classify the other files.

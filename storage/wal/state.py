@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from trouped.raft.evicted import Evicted, memory_size, oldest
 from trouped.raft.state import Entry
 from trouped.storage.wal.index import LogIndex
 from trouped.storage.wal.record import (
@@ -59,6 +60,16 @@ class LogState:
                 if restarts:
                     index.restart(self.snapshot.index)
                     self.entries.clear()
+
+    def evict(self, evicted: Evicted, memory_bytes: int) -> None:
+        """Move committed entries to `evicted` until the others take at most `memory_bytes`."""
+        excess = memory_size(self.entries) - memory_bytes
+        if excess > 0:
+            state = self.hard_state if self._state is None else decode_hard_state(self._state.body)
+            entries = oldest(self.entries, excess, state.commit)
+            evicted.add(entries)
+            del self.entries[: len(entries)]
+            self.index.forget_before(evicted.last_index)
 
     def replaces(self, header: SegmentHeader) -> bool:
         """Return whether replay has found both a hard state and a snapshot newer than `header`'s.

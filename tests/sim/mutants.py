@@ -32,7 +32,9 @@ from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node import elections, origin_keeper, recovery
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
+from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
+from trouped.actors.raft_node.log import DurableLog
 from trouped.actors.raft_node.placement import mover
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.shared.egress import Egress
@@ -490,6 +492,31 @@ def holds_trust_an_earlier_grant() -> list[Change]:
         return renewals.may_hold(last, new.lease, new.received_at)
 
     return [(LeaseCalls, "_may_hold", may_hold)]
+
+
+def entries_wait_for_a_checkpoint() -> list[Change]:
+    """As in release 0.7, entries leave the memory only when the Raft log is compacted."""
+    return [(DurableLog, "_evict", lambda _: None), *leaders_append_without_room()]
+
+
+def leaders_append_without_room() -> list[Change]:
+    """As in release 0.7, a leader appends every proposal, however much is uncommitted."""
+    return [(DurableLog, "make_room", lambda _: True)]
+
+
+def replay_loads_every_entry() -> list[Change]:
+    """As in release 0.7, a restart loads all entries since the last snapshot record."""
+    return [(recovery, "MEMORY_BYTES_MAX", 1 << 60)]
+
+
+def proposals_wait_without_a_bound() -> list[Change]:
+    """Proposals that cannot be appended are never dropped."""
+    return [(Proposals, "_keep_waiting", lambda self: setattr(self, "has_work", True))]
+
+
+def evicted_entries_stay_indexed() -> list[Change]:
+    """As in release 0.7, the index of the Raft log shrinks only when segments are released."""
+    return [(trouped.storage.wal.log.Wal, "unindex", lambda *_: None)]
 
 
 def plant(mutant: str) -> None:

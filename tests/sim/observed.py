@@ -10,6 +10,7 @@ from trouped.actors.applier.actor import Applier
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.runtime.base import handles
 from trouped.raft.raw_node import RawNode
+from trouped.raft.state import Entry
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -34,6 +35,7 @@ class ObservedRaftNode(RaftNode):
             if entries:
                 self.durable_index = min(self.durable_index, entries[0].index - 1)
                 check.writing(member, entries)
+                member.world.memory.seen(entries)
             write(entries, hard_state)
 
         def noted_sync() -> None:
@@ -53,10 +55,19 @@ class ObservedRaftNode(RaftNode):
         member.node, member.id = self, recovered.member_id
         check.recovered(member, recovered)
         check.synced(member, 0)
+        member.world.memory.seen(recovered.stored.entries)
+        member.world.memory.check("raft-node", self, " at its start")
+        if self.raft.log.applied < self.raft.log.evicted_index:
+            member.world.note("unapplied entries left on disk at start", member)
+
+    def propose(self, message) -> None:
+        self.member.world.memory.seen([Entry(0, 0, message.batch)])
+        super().propose(message)
 
     def flush(self, message) -> None:
         super().flush(message)
         self.member.cluster.raft.after_turn(self.member)
+        self.member.world.memory.check("raft-node", self)
 
     def snapshot_received(self, message) -> None:
         self.member.world.note("snapshot received", self.member)

@@ -65,6 +65,11 @@ FINDINGS = {
     "replaced_databases_are_deleted": ("wrong-snapshot", "deleted its right copy"),
     "alarms_outlast_disputes": ("dispute", "the alarms end"),
     "doubted_leaders_send_snapshots": ("stalemate", "a snapshot of contested data"),
+    "entries_wait_for_a_checkpoint": ("general", "bytes of entries,"),
+    "leaders_append_without_room": ("general", "bytes of entries,"),
+    "replay_loads_every_entry": ("general", "bytes of entries at its start"),
+    "proposals_wait_without_a_bound": ("general", "bytes of waiting proposals"),
+    "evicted_entries_stay_indexed": ("general", "bytes of the index"),
 }
 """The scenario that finds each mutant, and a pattern for what it reports."""
 

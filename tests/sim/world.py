@@ -14,6 +14,7 @@ import msgpack
 
 from tests.sim.bus import NetworkedBus
 from tests.sim.checks.contracts import ContractCheck
+from tests.sim.checks.memory import MemoryCheck
 from tests.sim.faults.disk import FaultyDisks
 from tests.sim.network import Network
 from tests.sim.trace import Trace
@@ -44,6 +45,7 @@ class World(Simulation):
         """What the run is waiting for, in case that never happens."""
         self._listeners: dict[asyncio.Queue, str] = {}
         self.contracts = ContractCheck(self.scheduler)
+        self.memory = MemoryCheck()
         self.scheduler.latency = self._latency
         self.bus.intercept, self.network.on_sent = self._on_frame, self.trace.packet
         self.statvfs, self.shared_slots = self.disk.statvfs, self.contracts.shared_slots

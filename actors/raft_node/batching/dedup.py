@@ -46,7 +46,7 @@ class ProposalDeduplicator:
         raft = self._raft
         if raft.term != self._term:
             self._term = raft.term
-            unapplied = raft.log.entries(raft.log.applied + 1, raft.log.last_index)
+            unapplied = raft.log.entries(self._forgotten_index + 1, raft.log.last_index)
             self._indexes = {
                 batch_name(each.data): each.index for each in unapplied if not each.type
             }
@@ -62,6 +62,10 @@ class ProposalDeduplicator:
         self._term = 0
 
     def forget_applied(self) -> None:
-        """Forget the names of applied entries."""
-        applied = self._raft.log.applied
-        self._indexes = {name: index for name, index in self._indexes.items() if index > applied}
+        """Forget the names of applied or evicted entries."""
+        last = self._forgotten_index
+        self._indexes = {name: index for name, index in self._indexes.items() if index > last}
+
+    @property
+    def _forgotten_index(self) -> int:
+        return max(self._raft.log.applied, self._raft.log.evicted_index)

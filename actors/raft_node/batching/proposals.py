@@ -1,25 +1,24 @@
 """Queues proposals, and passes them to the Raft core at the end of each batch of messages.
 
 Those that arrive during a sync share the next one (group commit). None waits for the network. While
-there is no leader, this member's own batches wait until there is one.
+there is no leader, this member's own batches wait until there is one. All batches wait while a
+leader's memory is full of uncommitted entries.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
 
 from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
 from trouped.actors.raft_node.batching.replication import Replicator
+from trouped.actors.raft_node.log import MEMORY_BYTES_MAX
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import NONE, MsgProp
 from trouped.raft.raw_node import RawNode
 from trouped.raft.roles import LEADER
+from trouped.raft.size import payload_size
 from trouped.raft.state import Entry
-
-WAITING_BYTES_MAX: Final = 64 << 20
-"""If more than this waits for a leader, it is dropped. The gateways propose it again."""
 
 
 class Proposals:
@@ -31,18 +30,22 @@ class Proposals:
         replicator: Replicator,
         *,
         may_append: Callable[[Entry], bool],
+        make_room: Callable[[], bool],
         remind: Callable[[], None],
         dropped: Callable[[int], None],
     ) -> None:
         """`may_append(entry)` returns whether the leader may append a membership change now.
 
+        `make_room()` returns whether the Raft log has memory for another entry.
         `remind()` is called once after duplicates of unapplied entries were left out, and
         `dropped(count)` after proposals that Raft refused were given up.
         """
         self._node = node
         self._raft = node.raft
+        self._log = node.raft.log
         self._replicator = replicator
         self._may_append = may_append
+        self._make_room = make_room
         self._remind = remind
         self._dropped = dropped
         self._batches: deque[bytes] = deque()
@@ -61,6 +64,8 @@ class Proposals:
             self._batches.append(batch)
         self._waiting_bytes += len(batch)
         self.has_work = True
+        if self._waiting_bytes > MEMORY_BYTES_MAX:
+            self.submit()
 
     def add_other(self, proposal: MsgProp) -> None:
         """Queue a peer's proposal, or a membership change. These do not wait for a leader."""
@@ -71,15 +76,18 @@ class Proposals:
         """Submit the proposals."""
         raft, batches, self.has_work = self._raft, self._batches, False
         while batches:
-            if not self._propose(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
-                self._limit_waiting()
-                self.has_work = bool(batches)
+            if (self._log.size_bytes > MEMORY_BYTES_MAX and self._is_full()) or not self._propose(
+                MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))
+            ):
+                self._keep_waiting()
                 break
             self._waiting_bytes -= len(batches.popleft())
         if self._others:
             others, self._others = self._others, []
             for proposal in others:
-                if not self._propose(proposal):
+                if self._log.size_bytes > MEMORY_BYTES_MAX and self._holds_back(proposal):
+                    self._keep_waiting()
+                elif not self._propose(proposal):
                     self._dropped(1)
                 elif raft.state is LEADER and proposal.from_ != raft.id:
                     self._replicator.forwarded(proposal.from_)
@@ -110,8 +118,20 @@ class Proposals:
             return False
         return True
 
-    def _limit_waiting(self) -> None:
-        if self._waiting_bytes > WAITING_BYTES_MAX:
-            self._dropped(len(self._batches))
-            self._batches.clear()
-            self._waiting_bytes = 0
+    def _is_full(self) -> bool:
+        return self._raft.state is LEADER and not self._make_room()
+
+    def _holds_back(self, proposal: MsgProp) -> bool:
+        """Queue a peer's batches behind this member's own if the memory is full."""
+        if any(entry.type for entry in proposal.entries) or not self._is_full():
+            return False
+        self._batches.extend(entry.data for entry in proposal.entries)
+        self._waiting_bytes += payload_size(proposal.entries)
+        return True
+
+    def _keep_waiting(self) -> None:
+        """Drop the newest batches beyond the bound. The gateways propose them again."""
+        self.has_work = True
+        while self._waiting_bytes > MEMORY_BYTES_MAX and len(self._batches) > 1:
+            self._waiting_bytes -= len(self._batches.pop())
+            self._dropped(1)

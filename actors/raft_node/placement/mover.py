@@ -134,7 +134,7 @@ class Mover:
         self, peers: Mapping[int, PeerStatus], reports: dict[int, Report], own: Report, now: float
     ) -> Situation:
         raft, log = self._raft, self._raft.log
-        entries = [entry for index in log.conf_indexes for entry in log.entries(index, index)]
+        entries = [log.conf_change(index) for index in log.conf_indexes]
         changes = [decode(entry.type, entry.data) for entry in entries]
         followers = {
             member: Follower(

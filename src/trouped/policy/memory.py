@@ -27,7 +27,6 @@ BURST_BYTES: Final = 32 << 20
 AMPLE_BYTES: Final = 480 << 20
 """The spare memory of which responses leave enough for both the margin and whole caches."""
 REQUESTS_BYTES_MIN: Final = 16 << 20
-RAFT_LOG_BYTES_MIN: Final = 48 << 20
 WATCH_RESPONSE_BYTES_MIN: Final = 8 << 20
 STEP_BYTES: Final = 32 << 20
 UNKNOWN_BYTES: Final = 1 << 40
@@ -44,8 +43,8 @@ def needed_bytes(settings: Settings[Any]) -> int:
 def saves_memory(memory_bytes: int, settings: Settings[Any]) -> bool:
     """Return whether the member must do with smaller caches and queues.
 
-    The applier's page cache and the Raft entries in memory are then halved, and large requests
-    wait sooner for the writes before them.
+    The applier's page cache is then halved, and large requests wait sooner for the writes before
+    them.
     """
     return 0 < memory_bytes < _actors_bytes(settings) + AMPLE_BYTES
 
@@ -70,11 +69,6 @@ def request_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
     """
     extra = (memory_bytes or UNKNOWN_BYTES) - needed_bytes(settings)
     return max(extra // 4 // _gateways(settings), REQUESTS_BYTES_MIN)
-
-
-def raft_log_capacity(memory_bytes: int, settings: Settings[Any]) -> int:
-    """Return how many bytes of entries the raft node may hold for a slow applier or a snapshot."""
-    return max(response_capacity(memory_bytes, settings) // 2, RAFT_LOG_BYTES_MIN)
 
 
 def watch_response_capacity(memory_bytes: int, settings: Settings[Any]) -> int:

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, TypeAlias
 
 from trouped.raft.errors import ConfigError
+from trouped.raft.evicted import Evicted
 from trouped.raft.messages import NONE
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
@@ -47,11 +48,12 @@ class StoredState:
     hard_state: HardState = field(default_factory=HardState)
     snapshot: Snapshot = field(default_factory=Snapshot)
     entries: Sequence[Entry] = ()
-    """The entries that follow the snapshot."""
+    """The entries that follow the snapshot and the evicted ones."""
     applied: int = 0
     """The last applied index. It may exceed HardState.commit, but not the last log index."""
     conf_state: ConfState = field(default_factory=ConfState)
     """The configuration at the applied index."""
+    evicted: Evicted | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -73,7 +75,7 @@ class Config:
     """Whether the driver may have compacted entries on disk.
 
     A follower that needs them is then listed in `Raft.behind`, and the driver calls
-    `RawNode.catch_up` or `RawNode.send_snapshot`.
+    `RawNode.catch_up` or `RawNode.send_snapshot`. One that needs evicted entries always is.
     """
     lazy_replication: bool = False
     """Whether the driver decides when a leader contacts a follower that is keeping up.

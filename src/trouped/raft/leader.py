@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from trouped.raft.conf_change_codec import Change, ConfChangeV2, as_v2, decode
 from trouped.raft.config import DEBUG, INFO, LEASE_BASED, WARN
 from trouped.raft.describe import describe_conf_change
@@ -34,6 +36,9 @@ from trouped.raft.replication import (
 )
 from trouped.raft.roles import ReadState
 from trouped.raft.state import Entry
+
+WAITING_READS_MAX: Final = 1000
+"""How many reads wait for a term's first commit. Older ones are dropped, and get repeated."""
 
 
 def on_beat(r: Raft, _: MsgBeat) -> None:
@@ -327,6 +332,7 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
         _confirm_read(r, message)
     else:
         r.pending_read_index_messages.append(message)
+        del r.pending_read_index_messages[:-WAITING_READS_MAX]
 
 
 def _release_pending_reads(r: Raft) -> None:

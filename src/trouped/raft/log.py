@@ -1,7 +1,7 @@
-"""The Raft log, as one list in memory. The driver keeps a copy of it on disk.
+"""The Raft log. The driver keeps it on disk, and its newest entries are in memory too.
 
-    compacted | first_index ........................................ last_index
-                       applied <= committed         written_index |  not handed out yet
+    compacted | first_index ... evicted_index | in memory ................... last_index
+                           applied <= committed                 written_index |  not handed out yet
 
 Entries are compared only by term: two logs that agree on an (index, term) agree on everything
 before it (Raft paper, 5.3).
@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from itertools import islice
 
 from trouped.raft.config import INFO, Trace, ignore
 from trouped.raft.errors import InvariantError
-from trouped.raft.size import NO_LIMIT, limit_size, payload_size
+from trouped.raft.evicted import ENTRY_OVERHEAD_BYTES, Evicted, memory_size, oldest
+from trouped.raft.size import NO_LIMIT, limit_size
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
 
 
@@ -25,8 +27,9 @@ class RaftLog:
 
     - applied <= committed <= last_index, and first_index - 1 <= written_index <= last_index.
     - Committed entries are never replaced, and only applied entries are compacted.
-    - `_entries[i].index == compacted_index + i`. The first item is the last compacted entry, of
-      which only the term and the index are kept.
+    - compacted_index <= evicted_index <= committed. The driver reads evicted entries from disk.
+    - `_entries[i].index == evicted_index + i`. The first item is the last evicted entry, of which
+      only the term and the index are kept.
     """
 
     __slots__ = (
@@ -35,6 +38,8 @@ class RaftLog:
         "committed",
         "compacted_index",
         "conf_indexes",
+        "evicted",
+        "evicted_index",
         "is_snapshot_pending",
         "last_index",
         "size_bytes",
@@ -44,29 +49,41 @@ class RaftLog:
     )
 
     def __init__(
-        self, snapshot: Snapshot, entries: Sequence[Entry] = (), trace: Trace = ignore
+        self,
+        snapshot: Snapshot,
+        entries: Sequence[Entry] = (),
+        trace: Trace = ignore,
+        evicted: Evicted | None = None,
     ) -> None:
-        """Start from what is on disk: a snapshot, which may be empty, and the entries after it."""
+        """Start from what is on disk: a snapshot, which may be empty, and the entries after it.
+
+        The first of those entries may be `evicted` already.
+        """
         self.trace = trace
         self.snapshot = snapshot
         """The newest snapshot, which a leader sends to followers that need compacted entries."""
         self.is_snapshot_pending = False
         """Whether `snapshot` has replaced the log, and the driver has yet to install it."""
         self.size_bytes = 0
-        """The total size of the entries' data."""
+        """The memory that the entries take."""
         self.conf_indexes: deque[int] = deque()
         """The indexes of the configuration changes that have not been applied."""
-        self.compacted_index = self.committed = self.last_index = 0
+        self.compacted_index = self.evicted_index = self.committed = self.last_index = 0
         self._start_after(snapshot.metadata)
         self.applied = self.committed
-        if entries := [entry for entry in entries if entry.index > self.compacted_index]:
+        if evicted is not None and (index := evicted.last_index) > self.compacted_index:
+            self.evicted, self._entries = evicted, [Entry(evicted.term(index), index)]
+            self.evicted_index = self.committed = self.last_index = index
+            self.conf_indexes.extend(evicted.changes)
+        if entries := [entry for entry in entries if entry.index > self.evicted_index]:
             self.append(entries)
         self.written_index = self.last_index
         """The last entry that has been handed to the driver for writing."""
 
     def _start_after(self, metadata: SnapshotMetadata) -> None:
         self._entries = [Entry(metadata.term, metadata.index)]
-        self.compacted_index = self.committed = metadata.index
+        self.evicted = Evicted(metadata.index, metadata.term)
+        self.compacted_index = self.evicted_index = self.committed = metadata.index
         self.last_index = self.written_index = metadata.index
         self.size_bytes = 0
         self.conf_indexes.clear()
@@ -82,9 +99,11 @@ class RaftLog:
 
     def check(self) -> None:
         """Raise InvariantError if an invariant is broken. Checks only the first and last entry."""
-        entries, offset, last = self._entries, self.compacted_index, self.last_index
+        entries, offset, last = self._entries, self.evicted_index, self.last_index
         if not (self.applied <= self.committed <= last and offset <= self.written_index <= last):
             raise InvariantError(f"marks out of order: {self}, lastIndex={last}")
+        if not self.compacted_index <= offset == self.evicted.last_index:
+            raise InvariantError(f"evicted entries are not ({self.compacted_index},{offset}]")
         if entries[0].index != offset or not offset + len(entries) - 1 == entries[-1].index == last:
             raise InvariantError(f"{len(entries) - 1} entries are not ({offset},{last}]")
 
@@ -102,20 +121,28 @@ class RaftLog:
 
     def term(self, index: int) -> int | None:
         """Return the term at `index`, or None if that is compacted or beyond the end."""
-        if self.compacted_index <= index <= self.last_index:
-            return self._entries[index - self.compacted_index].term
+        if self.evicted_index <= index <= self.last_index:
+            return self._entries[index - self.evicted_index].term
+        if self.compacted_index <= index < self.evicted_index:
+            return self.evicted.term(index)
         return None
 
     def entries(self, first: int, last: int, max_size: int = NO_LIMIT) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last`, cut off at `max_size` bytes.
 
-        The first entry is returned even if it is larger than that.
+        The first entry is returned even if it is larger than that. None may be evicted.
         """
-        offset = self.compacted_index
+        offset = self.evicted_index
         if not offset < first <= last + 1 or last > self.last_index:
             raise InvariantError(f"[{first},{last}] is not within ({offset},{self.last_index}]")
         entries = tuple(self._entries[first - offset : last + 1 - offset])
         return entries if first >= last else limit_size(entries, max_size)
+
+    def conf_change(self, index: int) -> Entry:
+        """Return the entry at one of `conf_indexes`, even if it is evicted."""
+        if index <= self.evicted_index:
+            return self.evicted.changes[index]
+        return self._entries[index - self.evicted_index]
 
     def is_up_to_date(self, index: int, term: int) -> bool:
         """Return whether a log that ends at (index, term) is at least as up to date as this one.
@@ -176,7 +203,7 @@ class RaftLog:
         self._entries += entries
         self.last_index += len(entries)
         for entry in entries:
-            self.size_bytes += len(entry.data)
+            self.size_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
             if entry.type:
                 self.conf_indexes.append(entry.index)
 
@@ -193,15 +220,15 @@ class RaftLog:
             self.written_index = first - 1
         else:
             self.trace(INFO, f"truncate the unstable entries before index {first}")
-        self.size_bytes -= payload_size(self.entries(first, self.last_index))
-        del self._entries[first - self.compacted_index :]
+        self.size_bytes -= memory_size(self.entries(first, self.last_index))
+        del self._entries[first - self.evicted_index :]
         self.last_index = first - 1
         while self.conf_indexes and self.conf_indexes[-1] >= first:
             self.conf_indexes.pop()
 
     def take_unwritten(self) -> tuple[Entry, ...]:
         """Return the entries that the driver has yet to write, and count them as written."""
-        position = self.written_index + 1 - self.compacted_index
+        position = self.written_index + 1 - self.evicted_index
         self.written_index = self.last_index
         return tuple(self._entries[position:])
 
@@ -257,10 +284,26 @@ class RaftLog:
     def compact(self, index: int) -> None:
         """Drop the entries up to and including `index`, if there are any."""
         if index > self.compacted_index:
-            kept = Entry(self._applied_term(index), index)
-            self.size_bytes -= payload_size(self.entries(self.first_index, index))
-            self._entries[: index - self.compacted_index + 1] = [kept]
+            self._applied_term(index)
+            self.evict(index)
+            self.evicted.forget(index)
             self.compacted_index = index
+
+    def evict(self, index: int) -> None:
+        """Drop the committed entries up to and including `index` from memory, if there are any."""
+        if index > self.committed:
+            raise InvariantError(f"{index} is not a committed entry of the log [{self}]")
+        if index > self.evicted_index:
+            entries = self.entries(self.evicted_index + 1, index)
+            self.evicted.add(entries)
+            self.size_bytes -= memory_size(entries)
+            self._entries[: len(entries) + 1] = [Entry(entries[-1].term, index)]
+            self.evicted_index = index
+
+    def before_tail(self, tail_bytes: int, index_max: int) -> int:
+        """Return the index after which the entries take at most `tail_bytes`, or `index_max`."""
+        excess = oldest(islice(self._entries, 1, None), self.size_bytes - tail_bytes, index_max)
+        return min(self.evicted_index + len(excess), index_max)
 
     def _applied_term(self, index: int) -> int:
         term = self.term(index)

@@ -127,7 +127,7 @@ class Raft:
         """On a leader, the last entry that voters may commit early."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
-        self.log = RaftLog(stored.snapshot, stored.entries, config.trace)
+        self.log = RaftLog(stored.snapshot, stored.entries, config.trace, stored.evicted)
         self.tracker = Tracker(config.max_inflight_msgs, config.max_inflight_bytes)
         self.read_only = ReadOnly(config.read_only_option)
         self.read_states: list[ReadState] = []

@@ -64,8 +64,8 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
         return False
     prev_index = progress.next - 1
     prev_term = log.term(prev_index)
-    if prev_term is None:
-        if r.reads_back and progress.recent_active:
+    if prev_term is None or prev_index < log.evicted_index:
+        if progress.recent_active and (r.reads_back or prev_term is not None):
             r.behind.add(to)
             return False
         return maybe_send_snapshot(r, to, progress)

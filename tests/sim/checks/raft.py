@@ -107,7 +107,7 @@ class RaftCheck:
             assert message.index <= node.durable_index, "an acknowledgement before its sync"
             if (term := node.raft.log.term(message.index)) is not None:
                 self._acks[_promiser(member)][message.index] = term
-        elif isinstance(message, MsgApp) and message.index < node.raft.log.compacted_index:
+        elif isinstance(message, MsgApp) and message.index < node.raft.log.evicted_index:
             self._read_back(member, message)
 
     def _read_back(self, member: Member, message: MsgApp) -> None:

@@ -119,6 +119,35 @@ async def stop_beside_a_laggard(cluster: Cluster) -> None:
         )
 
 
+async def _flood(member: Member) -> None:
+    """Start large puts one by one, without waiting for their answers."""
+
+    async def put(number: int) -> None:
+        await asyncio.sleep(0.05 * number)
+        with suppress(CallError):
+            await _put(member, 60_000, seconds=4.0)
+
+    await asyncio.gather(*map(put, range(12)))
+
+
+async def flood_without_progress(cluster: Cluster) -> None:
+    """Memory stays bounded without checkpoints, through restarts, and while nothing commits."""
+    leader, follower, other = await _roles(cluster)
+    for member in cluster.members:
+        member.freeze("snapshotter", 4.0)
+    other.freeze("applier", 1.0)
+    for _ in range(20):
+        await _put(leader, 60_000)
+    follower.lose_power()
+    follower.start()
+    other.kill("raft-node")
+    await cluster.write_through_all()
+    leader = await cluster.await_leader()
+    with changed(links_around(leader)[::2], packet_bytes_max=4000):
+        await asyncio.gather(*map(_flood, cluster.members))
+    await cluster.write_through_all()
+
+
 async def _await_backup(cluster: Cluster, revision: int) -> None:
     def is_archived() -> bool:
         return cluster.leader.metric("archiver", ArchiverMetric.REVISION) >= revision
@@ -161,4 +190,5 @@ BACKUP_FAULTS = (lost_quorum, stop_behind_a_follower)
 FAULTS = (
     *(catch_up_without_a_spare, stop_beside_a_laggard, longer_route),
     *(thin_leader, thin_everywhere, leader_without_entries, *BACKUP_FAULTS),
+    flood_without_progress,
 )

@@ -93,7 +93,7 @@ class General(Scenario):
 
     async def begin(self) -> None:
         # Odd seeds have tiny thresholds, with which nothing is achieved in time.
-        turn, is_tiny = divmod(self.world.seed % (3 * len(lasting.FAULTS)), 2)
+        turn, is_tiny = divmod(self.world.seed % (3 * len(lasting.FAULTS) // 2 * 2), 2)
         is_due = turn < len(lasting.FAULTS) and not is_tiny and self.cluster.plan.size == 3
         if is_due and lasting.FAULTS[turn] in lasting.BACKUP_FAULTS:
             self.cluster.plan.has_backup = True

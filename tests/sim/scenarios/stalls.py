@@ -9,7 +9,7 @@ from tests.sim.client import Client
 from tests.sim.faults import membership
 from tests.sim.scenarios.consensus import append, await_applied
 from tests.sim.scenarios.general import Scenario
-from trouped.actors.raft_node import actor as raft_node
+from trouped.actors.raft_node import log as raft_log
 from trouped.actors.simulated.disk import SYNC_SECONDS
 
 ELECTION_SECONDS = 1.0
@@ -141,12 +141,12 @@ class StallDuringRemoval(_Quiet):
 
 
 class HungFollower(_Quiet):
-    """A follower whose applier hangs stops taking entries, so that they do not fill its memory."""
+    """A follower whose applier hangs stops taking entries, so that they do not fill its disk."""
 
     BACKLOG_BYTES = 50_000
 
     async def disturb(self) -> None:
-        raft_node.BACKLOG_BYTES_MAX = self.BACKLOG_BYTES  # each run has its own process
+        raft_log.MEMORY_BYTES_MAX = self.BACKLOG_BYTES  # each run has its own process
         leader = await self.cluster.await_leader()
         follower = self.cluster.others(leader)[0]
         client = Client(self.cluster, "client", member=leader)
@@ -157,4 +157,5 @@ class HungFollower(_Quiet):
             await client.insist("KV/Put", key=b"k", value=bytes(self.BACKLOG_BYTES // 10))
             await asyncio.sleep(0.05)
 
-        assert follower.node.raft.log.size_bytes < 2 * self.BACKLOG_BYTES, "its backlog grows"
+        log = follower.node.raft.log
+        assert log.last_index - log.applied < 20, "its backlog grows"

@@ -20,6 +20,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState
 from trouped.raft.messages import PeerMessage
+from trouped.storage.wal.read_back import read_back
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.frame import MembershipStatus
 
@@ -114,7 +115,12 @@ class Node:
 
     def datas(self) -> list[bytes]:
         """Return the data of the entries after the initial configuration."""
-        return [entry.data for entry in self.log.entries(len(NAMES) + 1, self.log.last_index)]
+        log, entries = self.log, []
+        steps = read_back(self.disk.wal, len(NAMES) + 1, 1)
+        while len(NAMES) + len(entries) < log.evicted_index:
+            entries += next(steps)
+        entries += log.entries(len(NAMES) + len(entries) + 1, log.last_index)
+        return [entry.data for entry in entries]
 
     def take(self, kind: type[Any]) -> list[Any]:
         """Remove and return the sent messages of one type."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trouped.raft.config import StoredState
+from trouped.raft.evicted import memory_size
 from trouped.raft.node import Raft
 from trouped.raft.ready import Ready
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
@@ -64,6 +65,6 @@ class Disk:
         assert (log.first_index, log.written_index) == (self.first_index, self.last_index)
         assert log.term(metadata.index) == metadata.term
         assert list(log.entries(log.first_index, log.last_index)) == self.entries
-        assert log.size_bytes == sum(len(entry.data) for entry in self.entries)
+        assert log.size_bytes == memory_size(self.entries)
         changes = [e.index for e in self.entries if e.type and e.index > log.applied]
         assert list(log.conf_indexes) == changes

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trouped.raft.errors import InvariantError
+from trouped.raft.evicted import ENTRY_OVERHEAD_BYTES, memory_size
 from trouped.raft.log import RaftLog
 from trouped.raft.size import entry_size, limit_size
 from trouped.raft.state import ConfState, Entry, EntryType, Snapshot, SnapshotMetadata
@@ -54,7 +55,7 @@ def test_a_log_starts_after_its_snapshot(stored: list[Entry], expected: list[int
     assert (log.first_index, log.term(3), log.committed, log.applied) == (4, 3, 3, 3)
     assert terms_of(log) == expected
     assert log.written_index == log.last_index == 3 + len(expected)
-    assert log.size_bytes == len(expected)
+    assert log.size_bytes == len(expected) * (1 + ENTRY_OVERHEAD_BYTES)
     assert not log.is_snapshot_pending
 
 
@@ -306,7 +307,7 @@ def test_size_and_configuration_changes_follow_the_entries(
 
         log.check()
         assert list(log.entries(log.first_index, log.last_index)) == model
-        assert log.size_bytes == sum(len(entry.data) for entry in model)
+        assert log.size_bytes == memory_size(model)
         changes = [entry.index for entry in model if entry.type and entry.index > log.applied]
         assert list(log.conf_indexes) == changes
 

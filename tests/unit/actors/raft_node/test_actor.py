@@ -12,7 +12,7 @@ from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import AppliedTo, Durable, Propose
 from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.raft_node.actor import RaftNode
-from trouped.actors.raft_node.log import MEMORY_BYTES_MAX, TAIL_BYTES
+from trouped.actors.raft_node.log import MEMORY_BYTES_MAX
 from trouped.actors.raft_node.recovery import NEW
 from trouped.storage.fs.files import OsFiles
 from trouped.transport.local.mailbox import Flush
@@ -129,29 +129,24 @@ def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
     kill(second)
 
 
-@pytest.mark.parametrize("divisor", [1, 2])
-def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
-    tmp_path: Path, divisor: int
-) -> None:
+def test_a_long_raft_log_is_compacted_up_to_the_entries_in_memory(tmp_path: Path) -> None:
     make_shm(tmp_path)
-    node, _ = start(tmp_path, 1, CONFIG | {"saves_memory": divisor == 2})
+    node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
-    batch = bytes(1 << 20)
-    for _ in range(MEMORY_BYTES_MAX // divisor // len(batch) + 1):
+    batch, log = bytes(1 << 20), node._raft.log
+    for _ in range(2 * MEMORY_BYTES_MAX // len(batch)):
         node.propose(Propose(1, 1, 1, batch))
         node.flush(Flush())
-    last = node._raft.log.last_index
-    node.applied_to(AppliedTo(last))
-    before = node._raft.log.first_index
+    node.applied_to(AppliedTo(log.last_index))
+    before = log.first_index
 
-    node.durable(Durable(last, node._raft.term))
+    node.durable(Durable(log.last_index, node._raft.term))
 
-    kept = last + 1 - node._raft.log.first_index
     assert before == 1
-    assert kept == TAIL_BYTES // divisor // len(batch)
-    assert node._raft.log.size_bytes <= TAIL_BYTES
-    assert node._raft.log.snapshot.metadata.index == last
+    assert log.compacted_index == log.evicted_index
+    assert MEMORY_BYTES_MAX // 2 < log.size_bytes <= MEMORY_BYTES_MAX
+    assert log.snapshot.metadata.index == log.last_index
     kill(node)
 
 

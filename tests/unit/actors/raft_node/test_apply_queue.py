@@ -61,7 +61,7 @@ def queue_of(stored: StoredState) -> tuple[ApplyQueue, Applier]:
         log=KeptLog(),
     )
     queue = ApplyQueue(
-        node.raft, applier, applier.send, lambda: applier.open, applier.wake_ups.append
+        node.raft, None, applier, applier.send, lambda: applier.open, applier.wake_ups.append
     )
     queue.start(0)
     return queue, applier

@@ -43,8 +43,7 @@ class Absence:
 @pytest.fixture
 def absence(tmp_path, monkeypatch):
     monkeypatch.setenv(SCALE_VARIABLE, "64")  # segments of 64 KiB
-    monkeypatch.setattr(log, "MEMORY_BYTES_MAX", 8 * ENTRY_BYTES)
-    monkeypatch.setattr(log, "TAIL_BYTES", 2 * ENTRY_BYTES)
+    monkeypatch.setattr(log, "MEMORY_BYTES_MAX", 4 * ENTRY_BYTES)
     monkeypatch.setattr(catch_up, "BUSY_SECONDS", 0.0)
     monkeypatch.setattr(retention, "database_file_bytes", lambda _: 200 * ENTRY_BYTES)
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 1 << 40)
@@ -63,14 +62,14 @@ def test_segments_are_retained_until_the_follower_has_caught_up(absence):
 
 def test_the_leader_holds_only_a_step_of_the_entries_that_it_reads_back(absence, monkeypatch):
     monkeypatch.setattr(catch_up, "STEP_BYTES", 2 * ENTRY_BYTES)  # less than a segment
-    read, held = catch_up._Cursor.read, []
+    read, held = catch_up.Cursor.read, []
 
-    def measured(cursor, index):
-        entries = read(cursor, index)
+    def measured(cursor, index, wanted):
+        entries = read(cursor, index, wanted)
         held.append(sum(len(entry.data) for entry in entries))
         return entries
 
-    monkeypatch.setattr(catch_up._Cursor, "read", measured)
+    monkeypatch.setattr(catch_up.Cursor, "read", measured)
 
     assert absence.end()
     assert sum(held) >= 80 * ENTRY_BYTES

@@ -8,6 +8,7 @@ from tests.support.actors.raft_node_cluster import Bench
 from trouped.actors.messages import Durable, Propose
 from trouped.actors.raft_node import recovery
 from trouped.environment import env
+from trouped.raft.evicted import ENTRY_OVERHEAD_BYTES
 from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles
 
 ENTRY = bytes(16 << 10)
@@ -64,7 +65,7 @@ def test_log_is_compacted_when_it_takes_more_than_the_disk_has_left(bench, files
 
     make_durable(bench)
 
-    assert leader.log.size_bytes <= 3 * len(ENTRY) + 100
+    assert leader.log.size_bytes <= 3 * (len(ENTRY) + ENTRY_OVERHEAD_BYTES)
 
 
 def test_full_disk_releases_the_segments_that_max_wals_would_keep(bench, files, monkeypatch):

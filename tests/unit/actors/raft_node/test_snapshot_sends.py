@@ -10,7 +10,6 @@ import pytest
 
 from trouped.actors.messages import SendSnapshot, SnapshotStatus
 from trouped.actors.raft_node.snapshot_sends import (
-    KEPT_BYTES_MAX,
     KEPT_SECONDS,
     RETRY_SECONDS,
     SnapshotSends,
@@ -38,14 +37,12 @@ class Leader:
 
 
 class Harness:
-    def __init__(self, capacity: int = 1 << 40) -> None:
+    def __init__(self) -> None:
         leader: Any = Leader()
         self.leader = leader
         self.orders: list[SendSnapshot] = []
-        self.warnings: list[str] = []
         self.lives = True
-        log: Any = SimpleNamespace(warning=lambda text, **_: self.warnings.append(text))
-        self.transfers = SnapshotSends(leader, self._send, log, capacity)
+        self.transfers = SnapshotSends(leader, self._send)
 
     def _send(self, order: SendSnapshot) -> bool:
         self.orders.append(order)
@@ -60,7 +57,7 @@ class Harness:
 
     @property
     def kept(self) -> float:
-        return self.transfers.kept_from(0)
+        return self.transfers.kept_from()
 
 
 @pytest.fixture
@@ -123,20 +120,6 @@ def test_retention_starts_at_the_follower_furthest_behind(harness: Harness) -> N
     assert harness.kept == 150
 
 
-def test_retention_stops_at_the_memory_limit(harness: Harness) -> None:
-    harness.begin()
-
-    assert harness.transfers.kept_from(KEPT_BYTES_MAX) == 100
-    assert harness.transfers.kept_from(KEPT_BYTES_MAX + 1) == inf
-    assert harness.kept == inf
-    assert len(harness.warnings) == 1
-    harness.begin(OTHER)
-    harness.end(OTHER)
-    assert harness.kept == 150
-    harness.transfers.restart()  # raft hears of it all the same
-    assert harness.leader.reported == [(OTHER, True), (FOLLOWER, False)]
-
-
 def test_a_failure_is_reported_to_raft_after_a_pause(harness: Harness) -> None:
     harness.begin()
     harness.end(ok=False)
@@ -174,11 +157,3 @@ def test_a_missing_or_restarted_snapshotter_fails_the_transfer_at_once(harness: 
     assert harness.leader.reported[1:] == [(FOLLOWER, True), (OTHER, False)]
     assert harness.kept == 150
     assert [order.to for order in harness.orders] == [OTHER, OTHER, FOLLOWER]
-
-
-def test_a_member_with_little_memory_stops_retaining_sooner() -> None:
-    harness = Harness(capacity=1000)
-    harness.begin()
-
-    assert harness.transfers.kept_from(1000) == 100
-    assert harness.transfers.kept_from(1001) == inf

@@ -147,7 +147,7 @@ def test_the_policy_learns_the_state_of_each_follower(leader, monkeypatch) -> No
     situations, raft = [], leader.raft
     monkeypatch.setattr(Placement, "decide", lambda _, situation: situations.append(situation))
     kind, data = encode(ConfChange(ConfChangeType.REMOVE_NODE, 2))
-    raft.log.conf_indexes, raft.log.entries = [11], lambda *_: [Entry(2, 11, data, kind)]
+    raft.log.conf_indexes, raft.log.conf_change = [11], lambda _: Entry(2, 11, data, kind)
     leader.progress[2].match, leader.progress[3].state = 11, SNAPSHOT
     peers = [
         PeerStatus(2, active_since_ns=5, applied_index=10, release=PLACEMENT_RELEASE + 1),

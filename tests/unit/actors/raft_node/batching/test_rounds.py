@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.raft_node.batching.proposals import WAITING_BYTES_MAX, Proposals
+from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, PendingReads
+from trouped.actors.raft_node.log import MEMORY_BYTES_MAX
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.log import RaftLog
@@ -76,6 +77,7 @@ class Harness:
             node,
             replicator,
             may_append=bool,
+            make_room=lambda: True,
             remind=self.remind,
             dropped=self.dropped.append,
         )
@@ -215,14 +217,11 @@ def test_refused_batches_stay_queued() -> None:
 
 def test_queued_batches_are_dropped_above_the_size_limit() -> None:
     harness = Harness(Core(leads=False, capacity=0))
-    count = WAITING_BYTES_MAX // len(MEGABYTE) + 1
-    for _ in range(count):
+    for _ in range(MEMORY_BYTES_MAX // len(MEGABYTE) + 2):
         harness.proposals.add(MEGABYTE)
 
-    harness.submit()
-
-    assert harness.dropped == [count]
-    assert not harness.proposals.has_work
+    assert harness.dropped == [1, 1]
+    assert harness.proposals.has_work
 
 
 def batch(first_id: int, session: int = 1 << 63, value: bytes = b"v") -> bytes:
