@@ -220,11 +220,10 @@ def test_wal_growth_without_new_entries_is_checkpointed_too(
     assert found == [1, 1, 2, 2]
 
 
-@pytest.mark.parametrize(("saves_memory", "checkpoints"), [(False, 5), (True, 17)])
-def test_a_member_with_little_memory_pauses_less_between_checkpoints(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, saves_memory: bool, checkpoints: int
+def test_checkpoints_pause_however_fast_the_sqlite_wal_grows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with closing(Side(tmp_path / "a", LEADER, saves_memory=saves_memory)) as side:
+    with closing(Side(tmp_path / "a", LEADER)) as side:
         start = time.monotonic()
         for step in range(1, 34):
             now = start + 0.03 * step
@@ -233,7 +232,7 @@ def test_a_member_with_little_memory_pauses_less_between_checkpoints(
             side.actor.committed(Committed(side.database.index, step * COPY_BYTES))
             side.actor.tick(Tick(now))
 
-        assert side.metric(SnapshotterMetric.CHECKPOINTS) == checkpoints
+        assert side.metric(SnapshotterMetric.CHECKPOINTS) == 5
 
 
 def test_a_replaced_database_is_kept_while_a_snapshot_is_made_of_it(sides: dict[int, Side]) -> None:
