@@ -13,6 +13,7 @@ from tests.compat.upgrade.releases import LATEST
 from tests.support.deploy import pod_writer
 from tests.support.deploy.chart import CHART, ROOT, only, pod_spec, released_source, render
 from tests.support.deploy.release import Release
+from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
 from trouped import __version__
 
@@ -74,6 +75,30 @@ def test_no_key_is_lost_in_an_upgrade_or_with_pods_or_a_claim(
     voters = release.voters()
     assert voters.pop("trouped-1") != founders.pop("trouped-1")
     assert voters == founders
+
+
+@pytest.mark.measurement
+def test_growing_from_three_members_to_five_pauses_no_write(
+    release: Release, figure: Figure
+) -> None:
+    release.helm("install", "trouped", CHART)
+    release.await_ready(0, 1, 2)
+    start_writer(release)
+    eventually(lambda: len(acknowledged(release)) > 10, "writes succeed")
+    earlier = len(acknowledged(release))
+
+    release.helm("upgrade", "trouped", CHART, "--set=replicas=5")
+    release.await_ready(3, 4)
+    release.await_rollout()
+    count = len(acknowledged(release))
+    # These writes outlast whatever the DNS cache remembers of the time before.
+    eventually(lambda: len(acknowledged(release)) > count + 300, "writes continue", 120)
+
+    written = acknowledged(release)
+    assert len(release.voters()) == 5
+    assert not written.keys() - release.keys(4)
+    pauses = [b - a for a, b in pairwise([*written.values()][earlier - 1 :])]
+    figure("longest pause of writes while the chart grows, s", round(max(pauses), 2), 1)
 
 
 def test_helm_template_can_be_applied_again_and_again(release: Release) -> None:
