@@ -49,6 +49,7 @@ class Timers:
         self._tick_session(now)
         self._tick_requests(now)
         self._tick_connections(now)
+        self._components.open_calls.poll()
         self._tick_watches(now)
         self._measure_database(now)
         self._tick_memory(now)

@@ -20,6 +20,7 @@ from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
+from trouped.actors.gateway.open_calls import OpenCalls
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
 from trouped.actors.gateway.startup import Startup
@@ -80,6 +81,7 @@ class Components:
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
     calls: ClientCalls
+    open_calls: OpenCalls
     traces: TracedCalls
     hot: HotSampler
     vitals: GatewayVitals
@@ -133,7 +135,8 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
     is_published = startup.publisher.is_known()
     faults = _client_faults(resources, backend, watches)
     services = _services(config, backend, startup.health, passwords, watches)
-    router = _router(services, backend, migration, faults, hot, audit)
+    open_calls = OpenCalls(resources.guard, reader, lambda: status.applier.auth, backend.soon)
+    router = _router(services, backend, migration, faults, hot, open_calls, audit)
     counted = {rpc.path: router[rpc.path] for rpc in RPCS.values() if rpc.service in services}
     times = RequestTimes(
         actor.shm,
@@ -158,6 +161,7 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
         token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
         call_counts=CallCounts(actor.shm, actor.name, counted),
         calls=ClientCalls(actor.shm, actor.name, counted, int if v2 is None else v2.key_requests),
+        open_calls=open_calls,
         traces=TracedCalls(actor, router),
         client_faults=faults,
         hot=hot,
@@ -230,6 +234,7 @@ def _router(
     migration: MigrationDispatcher | None,
     faults: ClientFaults | None,
     hot: HotSampler,
+    open_calls: OpenCalls,
     audit: Audit | None,
 ) -> dict[bytes, Method]:
     """Put the chain of interceptors in front of the services' handlers.
@@ -249,6 +254,8 @@ def _router(
         audit.calls.intercept if audit else None,
         # Counts requests as they arrive, whether or not they succeed.
         hot.intercept,
+        # Before any step that can hold a call back.
+        open_calls.intercept,
         # Before anything takes effect, here or at a migration's source.
         faults.breakpoints if faults else None,
         faults.calls.intercept if faults else None,

@@ -31,6 +31,7 @@ from trouped.api.v3.auth import Hasher
 from trouped.base.actor_config import ActorConfig
 from trouped.kv.errors import (
     AUTH_FAILED,
+    AUTH_OLD_REVISION,
     INVALID_AUTH_TOKEN,
     MIGRATION_COPYING,
     PERMISSION_DENIED,
@@ -64,6 +65,7 @@ _REFUSALS: Final = {
     USER_NOT_FOUND: _refusal(401, _NEEDS_ROOT, _CHALLENGE),
     AUTH_FAILED: _refusal(401, AUTH_FAILED.text, _CHALLENGE),
     INVALID_AUTH_TOKEN: _refusal(401, INVALID_AUTH_TOKEN.text, _CHALLENGE),
+    AUTH_OLD_REVISION: _refusal(401, INVALID_AUTH_TOKEN.text, _CHALLENGE),
     PERMISSION_DENIED: _refusal(403, _LACKS_ROOT),
 }
 
@@ -82,6 +84,8 @@ class _Client:
         self.certificate_name = request.connection.peer_common_name
         self.login = basic_credentials(request.headers.get("authorization", ""))
         self.is_root = False
+        self.auth_revision = 0
+        """The auth revision at which the client proved to be an administrator."""
         self.verified_hash: bytes | None = None
         """The stored hash that the password in `login` has matched."""
         tokens = {
@@ -163,7 +167,7 @@ class DebugAccess:
             self._verify_password(client, *client.login, handle)
         else:
             self._check_root(client, view)
-            client.is_root = True
+            client.is_root, client.auth_revision = True, self._guard.state.revision
             self._loop.call_soon(handle)
 
     def _recheck(self, client: _Client) -> None:
@@ -185,7 +189,8 @@ class DebugAccess:
                     self._check_root(client, view)
             except EtcdError:
                 return False
-        return True
+        caller = client.request.user, client.auth_revision
+        return not (client.is_root and self._guard.is_deleted(caller))
 
     def _listener_refusal(self, client: _Client) -> Response | None:
         """Return an error response if the URL that the client used may not serve debug routes."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import time
 import urllib.request
@@ -84,6 +85,29 @@ def test_operator_learns_why_the_migration_is_broken_and_no_old_password_works(t
 
         (tmp_path / "password").write_text("new")
         target.wait_for(lambda: not target.follow("status", "--user=root:new").stderr, "status")
+
+
+@pytest.mark.long
+def test_copy_ends_the_watch_of_a_user_that_the_source_has_replaced(tmp_path):
+    source = etcd_cluster(tmp_path, flags=[CHEAP_HASHES])
+    with source, with_users(tmp_path, source) as target:
+        (member,) = target.members
+
+        def post(path, body, token=""):
+            headers = {"Authorization": token} if token else {}
+            request = urllib.request.Request(f"{member.url}/v3/{path}", body, headers)
+            return urllib.request.urlopen(request, timeout=60)
+
+        with post("auth/authenticate", b'{"name": "alice", "password": "a"}') as response:
+            token = json.load(response)["token"]
+        with post("watch", b'{"create_request": {"key": "a2V5"}}', token) as watch:
+            assert "canceled" not in json.loads(watch.readline())["result"]
+
+            with target.frozen(member, "mirror"):
+                for command in ("delete alice", "add alice:new", "grant-role alice a"):
+                    assert "FAILED" not in etcdctl(source, ROOT, "user", *command.split())
+
+            assert json.load(watch)["error"]["message"] == "etcdserver: permission denied"
 
 
 @pytest.mark.slow

@@ -99,8 +99,8 @@ def test_client_that_does_not_read_gets_no_more_renewals(monkeypatch):
         identity=(), writable=True, finish=lambda *end: ends.append(end), send=lambda _: None
     )
     line = SharedStream(member, ())
-    line.clients = 1
-    stream = keepalive.ClientStream(call, line, SimpleNamespace(left=lambda line: None))
+    line.clients = {object(): None}
+    stream = keepalive.ClientStream(call, line, SimpleNamespace(left=lambda *_: None))
     asked = [LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(1, 7)]
 
     for message in asked[:2]:

@@ -26,6 +26,7 @@ from trouped.etcdpb.rpc_pb2 import (
     AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
 )
+from trouped.kv.auth.deletions import DELETIONS_ROW, Deletions
 from trouped.kv.auth.ranges import FROM_KEY
 from trouped.kv.auth.state import (
     ROLE_ROW,
@@ -201,10 +202,13 @@ class AuthManager:
             raise EtcdError(REQUEST_TOO_LARGE)
         self._store.save_auth(name, row)
 
-    def _commit(self) -> None:
+    def _commit(self, deleted_user: str | None = None) -> None:
         self.state.revision += 1
         self.state.changed()
         self._store.save_auth_state(self.state.packed)
+        deletions = Deletions.decode(self._store.auth_rows(DELETIONS_ROW))
+        deletions.advance(self.state.revision, deleted_user)
+        self._store.save_auth(DELETIONS_ROW, deletions.encode())
 
     # --- users ------------------------------------------------------------------------------------
 
@@ -239,7 +243,7 @@ class AuthManager:
         del self.state.users[request.name]
         self._store.delete_auth(USER_ROW + request.name)
         self._forget_tokens(lambda user, used: user == request.name)
-        self._commit()
+        self._commit(deleted_user=request.name)
 
     def _change_password(self, request: AuthUserChangePasswordRequest) -> None:
         user = self._user(request.name)

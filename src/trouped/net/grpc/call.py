@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from typing import Final, Protocol
 
 from trouped.environment import env
@@ -413,6 +414,16 @@ class Call:
             self.fail(status)
             self._notify_cancelled()
 
+    def cut_off_and_notify_later(
+        self, status: Status, soon: Callable[[Callable[[], None]], object]
+    ) -> None:
+        """Like `cut_off`, but leave the notification of the handler to `soon`."""
+        if not self.closed:
+            # By then, `forget` may have dropped the callbacks.
+            soon(partial(_notify, self._cancel_callback()))
+            self.fail(status)
+            self.cancelled = True
+
     def abort(self) -> None:
         """End the call after an unexpected exception, even if its response has started."""
         if not self.closed:
@@ -436,13 +447,10 @@ class Call:
 
     def _notify_cancelled(self) -> None:
         self.cancelled = True
-        try:
-            if self.handler is not None:
-                self.handler.on_cancel()
-            elif self.on_close is not None:
-                self.on_close()
-        except Exception as error:  # noqa: BLE001
-            contain(error)
+        _notify(self._cancel_callback())
+
+    def _cancel_callback(self) -> Callable[[], None] | None:
+        return self.on_close if self.handler is None else self.handler.on_cancel
 
     def forget(self) -> None:
         """Drop the call's callbacks, to break reference cycles.
@@ -458,6 +466,14 @@ class Call:
         self.finish(code, text)
         if self.handler is not None:
             self._notify_cancelled()
+
+
+def _notify(callback: Callable[[], None] | None) -> None:
+    try:
+        if callback is not None:
+            callback()
+    except Exception as error:  # noqa: BLE001
+        contain(error)
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:

@@ -90,6 +90,7 @@ class Rpc:
       debug tools show its fields, which must hold no secret.
     - `reads`: how the flight recorder labels the RPC's linearizable reads.
     - `ends`: a response stream finishes by itself, so a graceful shutdown waits for it.
+    - `waits`: a unary call may wait indefinitely for other clients.
     - `learner`: a learner serves it.
     - `leaderless`: a member without a leader serves every request, although it concerns data.
     - `faults`: a client fault may name it, although it does not concern data.
@@ -107,6 +108,7 @@ class Rpc:
         op: Op | None = None,
         reads: int = 0,
         ends: bool = False,
+        waits: bool = False,
         learner: bool = False,
         leaderless: bool = False,
         faults: bool = False,
@@ -114,6 +116,7 @@ class Rpc:
     ) -> None:
         self.name, self.access, self.writes, self.keys = name, access, writes, keys
         self.op, self.reads, self.ends, self.json = op, int(reads), ends, json.split()
+        self.waits = waits
         self.learner, self.leaderless, self.forwarded = learner, leaderless, forwarded
         self.service, _, self.method = name.partition("/")
         package, self._module = _PACKAGES.get(self.service, ("etcdserverpb", "rpc_pb2"))
@@ -221,10 +224,10 @@ RPCS: Final = {rpc.name: rpc for rpc in (
     Rpc("Auth/RoleRevokePermission", Access.ROOT_IN_HANDLER, WRITE, "auth/role/revoke",
         forwarded=True),
 
-    Rpc("Lock/Lock", Access.KEYS, WRITE, "lock/lock", Keys.CONTENDERS),
+    Rpc("Lock/Lock", Access.KEYS, WRITE, "lock/lock", Keys.CONTENDERS, waits=True),
     Rpc("Lock/Unlock", Access.KEYS, WRITE, "lock/unlock", Keys.KEY),
 
-    Rpc("Election/Campaign", Access.KEYS, WRITE, "election/campaign", Keys.CONTENDERS),
+    Rpc("Election/Campaign", Access.KEYS, WRITE, "election/campaign", Keys.CONTENDERS, waits=True),
     Rpc("Election/Proclaim", Access.KEYS, WRITE, "election/proclaim", Keys.LEADER),
     Rpc("Election/Leader", Access.KEYS, READ, "election/leader", Keys.CONTENDERS),
     Rpc("Election/Observe", Access.KEYS, READ, "election/observe", Keys.CONTENDERS),

@@ -42,12 +42,13 @@ class Renewals:
         shared = self._shared_streams.get(headers)
         if shared is None:
             shared = self._shared_streams[headers] = SharedStream(self._upstream, headers)
-        shared.clients += 1
-        return ClientStream(call, shared, self)
+        client = ClientStream(call, shared, self)
+        shared.clients[client] = None
+        return client
 
-    def left(self, shared: SharedStream) -> None:
+    def left(self, shared: SharedStream, client: ClientStream) -> None:
         """Record that a client no longer uses a stream to a member; close the stream if unused."""
-        shared.clients -= 1
+        del shared.clients[client]
         if not shared.clients:
             shared.close()
             del self._shared_streams[shared.headers]
@@ -102,7 +103,7 @@ class ClientStream:
         """Stop using the shared stream to the member. Responses still in flight are dropped."""
         if not self._left:
             self._left = True
-            self._renewals.left(self._shared)
+            self._renewals.left(self._shared, self)
 
     def on_drain(self) -> None:
         """Forward the queued keepalives while the client's stream is writable."""
@@ -116,7 +117,7 @@ class SharedStream:
 
     def __init__(self, upstream: Upstream, headers: tuple[Header, ...]) -> None:
         self.headers = headers
-        self.clients = 0
+        self.clients: dict[ClientStream, None] = {}
         self._upstream = upstream
         self._call: ClientCall | None = None
         self._connecting = False
@@ -160,10 +161,14 @@ class SharedStream:
         """Handle the end of the stream to the member; reconnect if keepalives are unanswered.
 
         Any status other than UNAVAILABLE is taken as the member's answer to the oldest unanswered
-        keepalive. The clients that wait for that lease are failed with the status.
+        keepalive. The clients that wait for that lease are failed with the status. If there is
+        none, a denial concerns the credentials, and so all clients: their user has been deleted.
         """
         self._call = None
         if not self._in_flight:
+            if code == Code.PERMISSION_DENIED:
+                for client in list(self.clients):
+                    client.fail(code, text)
             return
         if code != Code.UNAVAILABLE:
             refused = next(iter(self._in_flight))
