@@ -55,10 +55,18 @@ class Observer:
             return f"there is no backup at this member's --backup-url; {_ADVICE}"
         head, has_advanced = segment.header, end.sequence > memory.sequence
         with view_of(self._directory) as view:
-            if head.end > view.position and has_advanced and view.has_session(head.session):
+            is_ahead, is_known = head.end > view.position, view.has_session(head.session)
+            if is_ahead and is_known and has_advanced:
                 if not standing.leader:  # it is cut off, and another member writes the backup
                     memory.complete_ms = now_ms
                 return ""  # this member is behind the leader
+            if head.cluster_id == standing.cluster_id and (is_ahead or not is_known):
+                # The entries that explain the segment may be among those that a follower lacks.
+                return (
+                    f"this member (revision {view.position.revision}) cannot check the backup "
+                    f"(revision {head.end.revision}); either it is behind its leader, or its "
+                    "--backup-url leads to the backup of another cluster"
+                )
             try:
                 check_history(view, standing.cluster_id, segment)
             except ArchiveError as error:

@@ -1,4 +1,4 @@
-"""How often a member that does not lead looks at the archive."""
+"""How a member that does not lead looks at the archive."""
 
 import pytest
 
@@ -36,3 +36,20 @@ def test_an_empty_destination_is_suspect_only_after_another_leader(world, anothe
     world.run(3)
 
     assert ("another member has led" in cluster.warnings()) == another_has_led
+
+
+def test_a_lagging_follower_does_not_call_its_own_backup_foreign(world, trio, monkeypatch):
+    _, successor, lagging = trio.members
+    world.run(12)
+    with monkeypatch.context() as patch:
+        patch.setattr(lagging, "catch_up", lambda: None)
+        successor.restart()
+        trio.elect(successor)
+        trio.put()
+        world.run(35)
+    assert "either it is behind its leader" in lagging.uploader.stats()["error"]
+    assert "another history" not in trio.warnings()
+
+    trio.put()
+    world.run(12)
+    assert not lagging.uploader.stats()["error"]
