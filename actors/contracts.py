@@ -50,9 +50,9 @@ _DECLARED: Final = {
         },
         reads_slots={
             "raft-node": "member_id cluster_id term leader is_leader committed_index sole_voter "
-                         "early_index no_space sync_since_ns",
+                         "no_space sync_since_ns",
             "applier": "applied_index revision work_ns auth generation pruned_to no_space v2_index "
-                       "long_reads_rest_until_ns lease_index",
+                       "long_reads_rest_until_ns",
             "gateway": "ready turns connections response_bytes list_queued_ns",
             "transport": "standing lowest_version lowest_release network_ns trust peers",
             "compactor": "defrag_inflight defrag_result",

@@ -10,8 +10,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from trouped.actors.gateway.admin.backups import Backups
+from trouped.actors.gateway.admin.backups import MAY_BE_STALE, Backups
 from trouped.actors.gateway.dispatcher import LocalDispatcher
+from trouped.actors.gateway.kv.catch_up import try_linearizable
 from trouped.actors.gateway.kv.deferred import DeferredResponses
 from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
 from trouped.actors.gateway.kv.write_queue import Receiver
@@ -41,7 +42,6 @@ class GatewayBackend:
         actor, reader = resources.actor, local.reader
         self.propose, self.read, self.probe = dispatcher.propose, dispatcher.read, dispatcher.probe
         self.catch_up, self.end_lag = dispatcher.catch_up, local.lazy_follower.end_lag
-        self.await_early_commits = local.await_early_commits
         self.ask_lessor, self.change_members = dispatcher.ask_lessor, dispatcher.change_members
         self.local, self.reader, self.guard, self.header = local, reader, local.guard, local.header
         self._serves_copy = dispatcher is not local
@@ -168,7 +168,7 @@ class GatewayBackend:
     ) -> None:
         """Hash the key history up to `revision`, in short steps, and call `finished`.
 
-        The read is serializable, because the hash is used to compare the members' own databases.
+        It needs no quorum, because the hash is used to compare the members' own databases.
         """
         began = env.monotonic()
 
@@ -184,10 +184,12 @@ class GatewayBackend:
     def snapshot(self, call: Call) -> None:
         """Stream a backup of this member's database, which a child process writes.
 
+        It begins like a linearizable read. A backup is needed most when the cluster is in trouble,
+        so it goes ahead if that read fails, and then says that it may be stale.
+
         The backup may be newer than the view in which the caller was authorized. If users or roles
         have changed by the time it is complete, the caller is authorized again.
         """
-        early_index = self._status.raft.early_index
 
         def authorize(auth: int | None) -> None:
             with self.reader.view() as view:
@@ -195,18 +197,18 @@ class GatewayBackend:
                     self.guard.refresh(view)
                     self.guard.check_root(call, view)
 
-        def serve(view: View, call: Call) -> None:
+        def serve(view: View, call: Call, *, is_current: bool) -> None:
             self.guard.check_root(call, view)
-            if view.applied_index < early_index:
-                self._actor.log.warning(
-                    "the snapshot may miss writes that a follower has acknowledged",
-                    applied_index=view.applied_index,
-                    awaited_index=early_index,
-                    advice="save another one once this member is healthy",
-                )
-            self.backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
+            warning = "" if is_current else MAY_BE_STALE
+            if warning:
+                self._actor.log.warning(warning, client=call.peer, revision=view.revision)
+            version = view.cluster_version() or ""
+            self.backups.start(call, version, partial(authorize, view.auth), warning)
 
-        self._read_own_state(call, serve)
+        def begin(is_current: bool) -> None:
+            self.read(call, partial(serve, is_current=is_current), serializable=True)
+
+        try_linearizable(self.read, self.later, lambda found: guarded(call, begin, found)())
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
         """Hash all replicated state in short steps, and call `finished(revision, hash)`."""
@@ -222,10 +224,9 @@ class GatewayBackend:
         self._read_own_state(call, serve)
 
     def _read_own_state(self, call: Call, serve: Callable[[View, Call], None]) -> None:
-        """Queue a read that needs no quorum. Operators expect the leader's to be the newest."""
-        read = partial(self.read, call, serve, serializable=True)
-        if not self.await_early_commits(guarded(call, read)):
-            read()
+        """Queue a read that needs no quorum. It has all acknowledged writes if there is one."""
+        read = guarded(call, partial(self.read, call, serve, serializable=True))
+        try_linearizable(self.local.read, self.later, lambda _: read())
 
     def defragment(self, call: Call) -> None:
         """Return free pages to the file system, and answer the call when that is done."""

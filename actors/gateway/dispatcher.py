@@ -23,6 +23,7 @@ from trouped.actors.gateway.kv.catch_up import (
 )
 from trouped.actors.gateway.kv.lazy_follower import LazyFollower
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
+from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads, Serve
@@ -32,6 +33,7 @@ from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
 from trouped.api.backend import Changed, LeaseAnswer, T, W, Waiter
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import SMALL_RESPONSE_BYTES
+from trouped.api.v3.lease import min_ttl_seconds
 from trouped.environment import env
 from trouped.kv.batch import Caller, Op
 from trouped.kv.cluster import Kind, Member
@@ -90,7 +92,8 @@ class LocalDispatcher:
         deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None],
     ) -> None:
         actor, status, timeouts = resources.actor, resources.status, resources.timeouts
-        timeout = actor.context.config.request_timeout_seconds
+        config = actor.context.config
+        timeout = config.request_timeout_seconds
         self._actor = actor
         self._loop = actor.loop
         self._status = status
@@ -149,8 +152,9 @@ class LocalDispatcher:
             lambda: status.leader != 0,
             timeout=timeout,
             clock=lambda: env.boottime_ns() / 1e9,
-            lease_index=lambda: status.applier.lease_index,
             granted_ttl=self._granted_ttl,
+            when_current=lambda done: self.read(Outcome(), lambda *_: done(), serializable=False),
+            min_ttl=min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms),
         )
         self.member_changes = self._make_member_changes(timeout)
         self.transfers = Transfers(
@@ -290,16 +294,6 @@ class LocalDispatcher:
         if not self._can_catch_up(WATCH_CATCH_UP_SECONDS):
             return False
         self._read_then_end(self.catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
-        return True
-
-    def await_early_commits(self, done: Callable[[], None]) -> bool:
-        """Implement `Backend.await_early_commits`."""
-        status = self._status
-        if status.raft.early_index <= status.applied_index or not status.leader:
-            return False
-        waiter = CatchUp(partial(self._actor.later, 0.0, done))
-        self._actor.later(WATCH_CATCH_UP_SECONDS, waiter.end)
-        self._read_then_end(waiter)
         return True
 
     def _can_catch_up(self, seconds: float) -> bool:

@@ -82,9 +82,8 @@ class RaftState(SharedState):
         HEARD_ROWS.stop,
         ordering=Ordering.NONE,
         if_stale=(
-            "A backup or a progress request waits for a ReadIndex without need. The slot is raised "
-            "before a follower is sent the index, so a request that follows a write acknowledged "
-            "by that follower finds it raised."
+            "The archiver's stop waits without need. The slot is raised before a follower is sent "
+            "the index, so a stop that follows a write acknowledged by that follower finds it."
         ),
         why_shared="Changes with every batch, and the archiver reads it after the writer stops.",
     )

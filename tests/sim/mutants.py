@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import trouped.actors.gateway.backend
 import trouped.actors.raft_node.actor
 import trouped.kv.apply
 import trouped.kv.machine
@@ -26,7 +27,6 @@ import trouped.storage.wal.log
 from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
-from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node import elections, origin_keeper, recovery
@@ -196,9 +196,9 @@ def revocations_commit_early() -> list[Change]:
     return [(trouped.actors.raft_node.actor, "may_commit_early", lambda _: True)]
 
 
-def early_commits_are_not_awaited() -> list[Change]:
-    """A leader reports its watch progress, hashes and backups without early commits."""
-    return [(LocalDispatcher, "await_early_commits", lambda *_: False)]
+def backups_do_not_catch_up() -> list[Change]:
+    """A member takes its database to be current for a hash or a backup."""
+    return [(trouped.actors.gateway.backend, "try_linearizable", lambda _, __, done: done(True))]
 
 
 def old_terms_are_committed() -> list[Change]:
@@ -517,6 +517,11 @@ def proposals_wait_without_a_bound() -> list[Change]:
 def evicted_entries_stay_indexed() -> list[Change]:
     """As in release 0.7, the index of the Raft log shrinks only when segments are released."""
     return [(trouped.storage.wal.log.Wal, "unindex", lambda *_: None)]
+
+
+def holds_trust_a_lagging_database() -> list[Change]:
+    """A gateway holds renewals although its database may lack a grant."""
+    return [(renewals.Freshness, "may_hold", lambda *_: True)]
 
 
 def plant(mutant: str) -> None:

@@ -45,6 +45,10 @@ STALLED_SECONDS: Final = 5.0
 ABANDONED_SECONDS: Final = 600.0
 """A client that has read nothing for this long loses its backup in any case."""
 STALLED: Final = "trouped: the snapshot was cancelled because the client stopped reading it"
+MAY_BE_STALE: Final = (
+    "the snapshot may miss writes, because the member has no quorum or is behind; "
+    "save another one from a healthy member"
+)
 WAITING_MAX: Final = 1000
 BLOB_BYTES: Final = 255 << 10
 _SIZE_BYTES: Final = 8
@@ -59,6 +63,7 @@ class _Order:
     version: str
     authorize: Callable[[], None]
     gate: EgressGate
+    warning: str
 
 
 class Backups:
@@ -87,17 +92,24 @@ class Backups:
     def __len__(self) -> int:
         return len(self._running) + len(self._waiting)
 
-    def start(self, call: Call, version: str, authorize: Callable[[], None] = lambda: None) -> None:
+    def start(
+        self,
+        call: Call,
+        version: str,
+        authorize: Callable[[], None] = lambda: None,
+        warning: str = "",
+    ) -> None:
         """Stream a backup as SnapshotResponses, or queue the call until there is room.
 
         `authorize()` is called once the content is fixed. If it raises EtcdError, nothing is sent.
+        `warning` becomes the message of the status OK, which etcd's clients ignore.
         """
         if len(self._waiting) >= WAITING_MAX:
             self._waiting = deque(each for each in self._waiting if not each.call.closed)
         if len(self._waiting) >= WAITING_MAX:
             call.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        self._waiting.append(_Order(call, version, authorize, self._gate))
+        self._waiting.append(_Order(call, version, authorize, self._gate, warning))
         self._begin_waiting()
 
     def _begin_waiting(self) -> None:
@@ -154,7 +166,7 @@ class Backups:
             self._loop.call_soon(self._begin_waiting)
         if not reason:
             assert backup is not None
-            call.finish()
+            call.finish(Code.OK, backup.warning)
             self._log.info(
                 "successfully sent database snapshot to client",
                 client=call.peer,
@@ -190,7 +202,7 @@ class _Backup:
         self.size = 0
         self.stalled_since = inf
         self.is_freed = False
-        self.call = order.call
+        self.call, self.warning = order.call, order.warning
         self._order = order
         self._loop = loop
         self._ended = ended

@@ -19,6 +19,7 @@ previous process for a response to a new request.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -102,17 +103,19 @@ class LeaseCalls:
         *,
         timeout: float,
         clock: Callable[[], float],
-        lease_index: Callable[[], int],
         granted_ttl: Callable[[int], int],
+        when_current: Callable[[Callable[[], None]], None],
+        min_ttl: int,
     ) -> None:
         """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer.
 
-        `clock` keeps running while the machine sleeps, as leases do. `lease_index()` changes with
-        every grant and revocation, and `granted_ttl(lease)` reads the database.
+        `clock` keeps running while the machine sleeps, as leases do. `granted_ttl(lease)` reads the
+        database. `when_current(done)` calls `done` if a linearizable read succeeds.
         """
         self._clock = clock
-        self._lease_index = lease_index
         self._granted_ttl = granted_ttl
+        self._when_current = when_current
+        self._freshness = renewals.Freshness(min_ttl)
         self._last: WeakKeyDictionary[LeaseAnswer[Any], renewals.Renewal] = WeakKeyDictionary()
         self._held: list[_Request] = []
         self._gateway = gateway
@@ -140,10 +143,7 @@ class LeaseCalls:
         self._waiting += 1
         request = _Request(self, self._next_id, kind, lease, answer, token)
         if kind == LeaseKind.RENEW:
-            last, new = (
-                self._last.get(answer),
-                renewals.Renewal(lease, self._clock(), self._lease_index()),
-            )
+            last, new = self._last.get(answer), renewals.Renewal(lease, self._clock())
             request.renewal = self._last[answer] = new
             if last is not None and self._may_hold(last, new):
                 if not self._held:
@@ -154,10 +154,17 @@ class LeaseCalls:
         self.queued.append(request)
 
     def _may_hold(self, last: renewals.Renewal, new: renewals.Renewal) -> bool:
+        now, freshness = new.received_at, self._freshness
+        if not renewals.may_hold(last, new.lease, now):
+            return False
+        if freshness.is_read_due(now):
+            freshness.asked_at = now
+            self._when_current(partial(self._confirmed, now))
         # The lease may have been revoked, and granted again with a shorter TTL.
-        return renewals.may_hold(last, new.lease, new.received_at) and (
-            new.lease_index == last.lease_index or self._granted_ttl(new.lease) == last.ttl
-        )
+        return freshness.may_hold(now) and self._granted_ttl(new.lease) == last.ttl
+
+    def _confirmed(self, asked_at: float) -> None:
+        self._freshness.confirmed_at = asked_at
 
     def _release(self) -> None:
         self.queued += self._held

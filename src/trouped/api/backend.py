@@ -185,9 +185,6 @@ class Backend(Dispatcher[View], Protocol):
         A serializable `read` does this by itself.
         """
 
-    def await_early_commits(self, done: Callable[[], None]) -> bool:
-        """Like `catch_up`, but only on a leader that lacks writes which followers commit early."""
-
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Serve a large range read incrementally, over several event-loop iterations."""
 
@@ -206,7 +203,7 @@ class Backend(Dispatcher[View], Protocol):
         """
 
     def snapshot(self, call: Call) -> None:
-        """Stream a backup of the current database to the client as SnapshotResponses."""
+        """Stream a backup as SnapshotResponses. It has all acknowledged writes, or says not."""
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
         """Hash all replicated state, then call `finished(revision, hash)`."""

@@ -7,11 +7,16 @@ nothing waits for it. Only those are held, and they leave with at least half of 
 A renewal counts as periodic if its stream has renewed the same lease before, and has been quiet
 since the answer. The first renewal of a stream is thus never held, and neither are those of a
 client that sends one after the other.
+
+The lease may have been revoked and granted again with a shorter TTL, which a member that is behind
+has not seen. A gateway therefore holds renewals only shortly after a linearizable read. A grant
+that this read has missed came after it, and lasts for at least the minimum TTL.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 HOLD_SECONDS: Final = 0.25
@@ -24,8 +29,6 @@ class Renewal:
 
     lease: int
     received_at: float
-    lease_index: int
-    """The index of the last change to any lease, when the renewal was received."""
     answered_at: float = 0.0
     ttl: int = 0
     """0 until the lessor has renewed the lease."""
@@ -35,6 +38,25 @@ def may_hold(last: Renewal, lease: int, now: float) -> bool:
     """Return whether the renewal that follows `last` on its stream may wait for HOLD_SECONDS."""
     is_periodic = lease == last.lease and now >= last.answered_at + QUIET_SECONDS
     return is_periodic and now + HOLD_SECONDS <= last.received_at + last.ttl / 2
+
+
+@dataclass(slots=True)
+class Freshness:
+    """How recently a gateway's database was known to have every grant."""
+
+    min_ttl: int
+    asked_at: float = -inf
+    """When the last linearizable read began."""
+    confirmed_at: float = -inf
+    """When the last linearizable read that was served began."""
+
+    def is_read_due(self, now: float) -> bool:
+        """Return whether another read must begin, so that holding need not pause."""
+        return now >= self.asked_at + self.min_ttl / 2
+
+    def may_hold(self, now: float) -> bool:
+        """Return whether an unseen grant outlasts a hold, and as long again for the delivery."""
+        return now + 2 * HOLD_SECONDS <= self.confirmed_at + self.min_ttl
 
 
 def hold_seconds(now: float) -> float:

@@ -12,9 +12,7 @@ from http.client import HTTPConnection
 import pytest
 
 from trouped.actors.gateway import resources
-from trouped.actors.messages import Propose, ReadIndex
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.messages import Propose
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.http.upload_budget import QUICK_STEP_SECONDS, REFUSAL_SECONDS
 
@@ -90,20 +88,6 @@ def test_a_stalled_upload_holds_the_budget_only_briefly(gateway, begin_put):
     assert gateway.now - began < QUICK_STEP_SECONDS
     gateway.call(pb.PutRequest(key=b"large", value=bytes(REQUEST_BYTES_MAX)))
     assert QUICK_STEP_SECONDS <= gateway.now - began < REFUSAL_SECONDS
-
-
-@pytest.mark.parametrize("unapplied", [0, 1])
-def test_a_local_read_waits_for_early_commits_until_they_are_applied(gateway, unapplied):
-    """A follower may have acknowledged such a write, even once the leader has committed it too."""
-    index = ApplierState(gateway.shm).applied_index + unapplied
-    gateway.set_metric("raft-node", RaftState.early_index, index)
-    gateway.set_metric("raft-node", RaftState.committed_index, index)
-    asked = []
-    gateway.answers(ReadIndex, asked.append)
-
-    gateway.call(pb.HashKVRequest())
-
-    assert bool(asked) == bool(unapplied)
 
 
 @pytest.mark.parametrize(("host", "status"), [("good.example", 200), ("other.example", 421)])

@@ -131,12 +131,25 @@ class FollowerAhead(_Scripted):
 
             await asyncio.sleep(0.5)
             assert not leader.has_logged("the snapshot may miss writes")
+            await self._save_while_behind(follower, far)
             await self._put(near)
             with links.cut_off(leader):
                 patient = Client(cluster, "client", member=leader, patience_seconds=10.0)
                 await patient.call("Maintenance/Snapshot")
                 assert leader.applied_index < follower.applied_index
                 await leader.await_log("the snapshot may miss writes")
+
+    async def _save_while_behind(self, member: Member, writer: Client) -> None:
+        """A backup waits for a slow applier, and says so if that takes too long."""
+        patient = Client(self.cluster, "client", member=member, patience_seconds=10.0)
+        for seconds, is_stale in ((1.0, False), (3.0, True)):
+            member.freeze("applier", seconds)
+            await writer.call("KV/Put", key=b"k")
+            acknowledged = writer.member.applied_index
+            await patient.call("Maintenance/Snapshot")
+            assert (member.applied_index < acknowledged) == is_stale, "the backup is behind"
+            await asyncio.sleep(1.5)
+            assert member.has_logged("the snapshot may miss writes") == is_stale
 
     async def _put(self, client: Client, after: float = 0.0) -> int:
         await asyncio.sleep(after)

@@ -71,7 +71,7 @@ class Backend:
         self.expiries: dict[int, int] = {}
         self.snapshots: list[Any] = []
         self.later_calls: list[Callable[[], None]] = []
-        self.lags = self.lacks_early_commits = False
+        self.lags = False
 
     def catch_up(self, done: Callable[[], None]) -> bool:
         if self.lags:
@@ -80,11 +80,6 @@ class Backend:
 
     def end_lag(self, done: Callable[[], None]) -> bool:
         return False
-
-    def await_early_commits(self, done: Callable[[], None]) -> bool:
-        if self.lacks_early_commits:
-            self.later_calls.append(done)
-        return self.lacks_early_commits
 
     def soon(self, callback: Callable[[], None]) -> None:
         callback()

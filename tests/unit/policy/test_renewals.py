@@ -12,7 +12,7 @@ from trouped.policy.renewals import Renewal, hold_seconds, may_hold
     [(7, 101.9, False), (7, 102, True), (8, 102, False), (7, 104.75, True), (7, 104.8, False)],
 )
 def test_a_renewal_is_held_after_a_quiet_second_and_within_half_of_the_ttl(lease, now, is_held):
-    last = Renewal(lease=7, received_at=100, lease_index=1, answered_at=101, ttl=10)
+    last = Renewal(lease=7, received_at=100, answered_at=101, ttl=10)
 
     assert may_hold(last, lease, now) is is_held
 

@@ -180,7 +180,7 @@ class MaintenanceService:
         self._backend.hash_kv(call, request.revision, finished)
 
     def snapshot(self, call: Call, data: bytes) -> None:
-        """Stream a backup of this member's database, as it is now."""
+        """Stream a backup of this member's database."""
         if parsed(SnapshotRequest, call, data) is not None:
             self._backend.snapshot(call)
 

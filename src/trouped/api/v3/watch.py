@@ -235,9 +235,6 @@ class WatchStream:
             backend = self._service.backend
             wait = backend.end_lag if request.create_request.start_revision else backend.catch_up
             held.waits = wait(guarded(self.call, self._caught_up, held))
-        elif request.HasField("progress_request"):
-            wait = self._service.backend.await_early_commits
-            held.waits = wait(guarded(self.call, self._caught_up, held))
         self._held.append(held)
         if len(self._held) == 1:
             self._handle_held()

@@ -19,6 +19,7 @@ from typing import Final
 from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
+from trouped.cli.output import warn
 from trouped.cli.render.progress import Bar, progress_bar
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
@@ -66,7 +67,10 @@ def save(arguments: Arguments) -> None:
     seconds = config.command_seconds if "command-timeout" in arguments.given else None
     with progress_bar() as bar:
         bar.update("waiting for the member")
-        server = snapshot_save.save(config, Path(name), seconds, partial(bar.update, "saving"))
+        progress = partial(bar.update, "saving")
+        server, warning = snapshot_save.save(config, Path(name), seconds, progress)
+    if warning:
+        warn(f"Warning: {warning}")
     print(f"Snapshot saved at {name}")
     if server:
         print(f"Server version {server}")

@@ -11,12 +11,14 @@ import asyncio
 import hashlib
 import os
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import IO, Final
 
 from trouped.cli.etcdctl.client import explain
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
+from trouped.net.client.calls import parse
 from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig
 from trouped.net.client.errors import DEADLINE_EXCEEDED, CallError
@@ -29,8 +31,8 @@ SHA_BYTES: Final = 32
 
 def save(
     config: ClientConfig, path: Path, seconds: float | None, progress: Callable[[int, int], None]
-) -> str:
-    """Write a backup to `path`; return the server's version. Raises CommandError, OSError.
+) -> tuple[str, str]:
+    """Write a backup; return the server's version and warning. Raises CommandError, OSError.
 
     `seconds` limits the whole transfer. If it is None, the transfer times out only when no data
     arrives for ANSWER_SECONDS. `progress(done, total)` gets the byte counts after each chunk.
@@ -44,14 +46,14 @@ def save(
     try:
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             copy = _Copy(file, progress)
-            asyncio.run(_fetch(config, copy, seconds))
+            warning = asyncio.run(_fetch(config, copy, seconds))
             copy.check()
             file.flush()
             os.fsync(file.fileno())
         part.rename(path)
     finally:
         part.unlink(missing_ok=True)
-    return copy.version
+    return copy.version, warning
 
 
 class _Copy:
@@ -83,16 +85,17 @@ class _Copy:
             raise CommandError("snapshot is damaged: its checksum is wrong")
 
 
-async def _fetch(config: ClientConfig, copy: _Copy, seconds: float | None) -> None:
-    """Stream a snapshot from the member into `copy`. Raises CommandError, OSError."""
+async def _fetch(config: ClientConfig, copy: _Copy, seconds: float | None) -> str:
+    """Stream a snapshot into `copy`; return the member's warning. Raises CommandError, OSError."""
     with Client(config) as client:
         try:
-            await client.connect()
+            session = await client.connect()
             async with asyncio.timeout(seconds), asyncio.timeout(ANSWER_SECONDS) as silence:
-                request = SnapshotRequest()
-                async for chunk in client.stream("Maintenance/Snapshot", request, SnapshotResponse):
-                    copy.add(chunk)
-                    silence.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+                with closing(session.open("Maintenance/Snapshot", SnapshotRequest(), ())) as chunks:
+                    while (data := await chunks.next()) is not None:
+                        copy.add(parse(SnapshotResponse, data))
+                        silence.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+                    return chunks.status_text
         except CallError as error:
             raise CommandError(explain(error)) from None
         except TimeoutError:

@@ -397,7 +397,7 @@ class Call:
             method.on_finish(self, code, text)
         method.times.append((env.monotonic() - self.began, self.began, self.read_at))
         if self.on_end is not None:
-            self.on_end(b"", text or Code(code).name)
+            self.on_end(b"", (code and text) or Code(code).name)
 
     def dispatch(self, message: bytes) -> None:
         """Pass the call's only request to its handler."""

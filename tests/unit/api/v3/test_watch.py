@@ -517,18 +517,6 @@ def test_each_create_waits_for_its_own_catch_up_and_requests_stay_in_order(
     assert seen == [(0, False), (1, False), (2, False), (0, True)]
 
 
-def test_a_progress_request_at_the_leader_covers_early_commits(harness: Harness) -> None:
-    harness.create(b"a")
-    harness.backend.lacks_early_commits = True
-    harness.send(progress_request=pb.WatchProgressRequest())
-    assert not harness.write(b=b"acknowledged by a follower")
-
-    harness.backend.later_calls.pop()()
-
-    (progress,) = harness.write(b=b"later")
-    assert (progress.watch_id, progress.header.revision) == (-1, 3)
-
-
 def test_a_create_waits_for_the_catch_up_although_its_token_is_looked_up(harness: Harness) -> None:
     let_read(harness, 5, b"a")
     use_annas_token(harness)

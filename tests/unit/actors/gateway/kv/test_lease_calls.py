@@ -49,7 +49,8 @@ class Harness:
         self.reads: list[tuple[Any, Callable[[Any, Any], None]]] = []
         self.timers: list[Callable[[], None]] = []
         self.leader = True
-        self.now, self.lease_index, self.ttl = 0.0, 1, 10
+        self.now, self.ttl = 0.0, 10
+        self.when_current: Callable[[Callable[[], None]], None] = lambda done: done()
         self.calls = LeaseCalls(
             "gateway-0",
             self._send,
@@ -58,7 +59,8 @@ class Harness:
             lambda: self.leader,
             timeout=7.0,
             clock=lambda: self.now,
-            lease_index=lambda: self.lease_index,
+            when_current=lambda done: self.when_current(done),
+            min_ttl=2,
             granted_ttl=lambda lease: self.ttl,
         )
         self.asker = Asker()
@@ -243,12 +245,32 @@ def test_requests_over_the_limit_are_refused(
 )
 def test_only_a_periodic_renewal_is_held(harness, answer, lease, now, granted_ttl, is_held):
     ids = harness.ask(5)
-    harness.now, harness.lease_index, harness.ttl = 0.5, 2, granted_ttl
+    harness.now, harness.ttl = 0.5, granted_ttl
     harness.calls.answered(ids, [answer])
 
     harness.ask(lease, now=now)
 
     assert len(harness.sent) == (1 if is_held else 2)
+
+
+def test_renewals_are_held_only_shortly_after_a_linearizable_read_began(harness):
+    reads, harness.ttl = [], 60
+    harness.when_current = reads.append
+    streams = [Asker() for _ in range(4)]
+    for harness.asker in streams:
+        harness.calls.answered(harness.ask(5), [60])
+
+    def is_held(now):
+        harness.asker, sent = streams.pop(), len(harness.sent)
+        harness.ask(5, now=now)
+        return len(harness.sent) == sent
+
+    assert not is_held(10.0)
+    harness.now = 10.8
+    reads.pop()()
+    assert (is_held(10.9), len(reads)) == (True, 0)
+    assert (is_held(11.5), len(reads)) == (True, 1)
+    assert (is_held(11.6), len(reads)) == (False, 1)
 
 
 @pytest.fixture
