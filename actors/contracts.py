@@ -139,7 +139,8 @@ _DECLARED: Final = {
             "compactor": (m.PeerReceived,),
         },
         reads_slots={
-            "raft-node": "member_id cluster_id term leader sole_voter is_first heard sync_ns",
+            "raft-node": "member_id cluster_id term leader committed_index sole_voter is_first "
+                         "heard sync_ns",
             "applier": "applied_index generation auth samples",
         },
         reads_files="db origin invitation*",

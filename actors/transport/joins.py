@@ -153,6 +153,7 @@ class Joins:
                 cluster_id=settings.cluster_id,
                 leader=self._raft.leader,
                 index=view.applied_index,
+                committed_index=self._raft.committed_index,
                 members=members,
                 past=view.past(),
                 peers=self._liveness(now),

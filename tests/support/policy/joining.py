@@ -33,6 +33,7 @@ def state(own: int = 1, *members: Member, **changes: Any) -> LocalState:
         "cluster_id": CLUSTER_ID,
         "leader": 1,
         "index": 100,
+        "committed_index": 100,
         "members": {one.id: one for one in listed},
         "past": Past({}),
         "peers": peers | changes.pop("peers", {}),

@@ -12,6 +12,8 @@ Rules:
 5. One joiner is served at a time, until it has been promoted.
 6. A joiner's consent counts only if it names this cluster, which the joiner has then recognised as
    its own.
+7. A step is proposed only once the leader has applied all that was committed when it was offered.
+   The leader could otherwise miss that authentication has been enabled.
 """
 
 from __future__ import annotations
@@ -51,6 +53,7 @@ class LocalState:
     cluster_id: int
     leader: int
     index: int
+    committed_index: int
     members: Mapping[int, Member]
     past: Past
     peers: Mapping[int, Peer]
@@ -103,6 +106,7 @@ class JoinSteps:
         self._election_seconds = election_seconds
         self._learners_max = learners_max
         self._turn = ("", 0.0)  # the name of the joiner that is being served, and until when
+        self._offered_index = 0  # the commit index when a step was last offered
         self._proposed: tuple[Step, MemberChange] | None = None
 
     def answer(
@@ -147,6 +151,9 @@ class JoinSteps:
         member = old or Member(request.member_id, request.name, request.peer_urls, is_learner=True)
         step = Step("remove" if old else "add", member.id, state.past.newest)
         if request.consent != step or request.cluster_id != state.cluster_id:
+            self._offered_index = state.committed_index
+            return replace(report, step=step), None
+        if state.index < self._offered_index:
             return replace(report, step=step), None
         self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
         return replace(report, step=step), self._change(step, member)

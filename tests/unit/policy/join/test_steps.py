@@ -44,6 +44,15 @@ def test_consent_counts_only_from_a_joiner_that_names_this_cluster(change: dict[
     assert steps().answer(replace(REMOVAL, **change), state(), 0.0)[1] is None
 
 
+def test_a_leader_first_applies_what_was_committed_when_it_offered_the_step() -> None:
+    leader = steps()
+    leader.answer(WIPED, state(committed_index=105), 0.0)
+
+    report, change = leader.answer(REMOVAL, state(index=104, committed_index=110), 0.0)
+    assert (report.step, change) == (REMOVAL.consent, None)
+    assert leader.answer(REMOVAL, state(index=105, committed_index=120), 0.0)[1] is not None
+
+
 def test_a_repeated_request_repeats_the_same_change() -> None:
     leader = steps()
 
