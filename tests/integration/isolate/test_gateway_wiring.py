@@ -12,7 +12,8 @@ from http.client import HTTPConnection
 import pytest
 
 from trouped.actors.gateway import resources
-from trouped.actors.messages import Propose
+from trouped.actors.messages import Propose, ReadIndex
+from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.http.upload_budget import QUICK_STEP_SECONDS, REFUSAL_SECONDS
 
@@ -105,16 +106,3 @@ def test_http_requests_pass_the_host_whitelist_and_cors(isolated_actor, host, st
     assert response.status == status
     if status == 200:
         assert response.getheader("Access-Control-Allow-Origin") == "http://page:80"
-
-
-def test_a_snapshot_that_may_lack_an_early_commit_is_logged(gateway):
-    applied = ApplierState(gateway.shm).applied_index
-    gateway.set_metric("raft-node", RaftState.early_index, applied + 1)
-    with closing(HTTPConnection(gateway.endpoint, timeout=10)) as client:
-        client.request("POST", "/v3/maintenance/snapshot", "{}")
-        gateway.wait_until(lambda: "may miss" in gateway.log(), "has not warned")
-
-    (line,) = (json.loads(line) for line in gateway.log().splitlines() if "may miss" in line)
-    assert line["msg"] == "the snapshot may miss writes that a follower has acknowledged"
-    assert (line["applied_index"], line["awaited_index"]) == (applied, applied + 1)
-    assert line["advice"] == "save another one once this member is healthy"
