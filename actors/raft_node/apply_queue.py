@@ -34,6 +34,8 @@ from trouped.storage.wal.read_back import Cursor
 APPLY_BYTES_MAX: Final = 16 << 20
 APPLY_MESSAGES_MAX: Final = 4096
 """Small messages would otherwise fill the queue of an applier that is suspended or stuck."""
+READ_BACK_ENTRIES_MAX: Final = 4096
+"""How many evicted entries one turn reads, so that heartbeats do not wait for a long backlog."""
 
 
 class ApplyQueue:
@@ -115,6 +117,10 @@ class ApplyQueue:
         if self.sent_index < log.compacted_index:
             self._install()
         sent_index = self.sent_index
+        if sent_index < log.evicted_index and last > sent_index + READ_BACK_ENTRIES_MAX:
+            last, self._lazy_until = sent_index + READ_BACK_ENTRIES_MAX, now
+            if self.outstanding_bytes < APPLY_BYTES_MAX and len(self._sizes) < APPLY_MESSAGES_MAX:
+                self._wake_at(now)
         while (
             sent_index < last
             and self.outstanding_bytes < APPLY_BYTES_MAX

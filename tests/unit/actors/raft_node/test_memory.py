@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.actors.raft_node_cluster import CONFIG, Bench, Node
 from trouped.actors.messages import AppliedTo, Apply, Durable, Propose, SendSnapshot, SnapshotStatus
-from trouped.actors.raft_node import log, recovery
+from trouped.actors.raft_node import apply_queue, log, recovery
 from trouped.actors.raft_node.batching import proposals
 from trouped.raft.evicted import memory_size
 from trouped.raft.leader import WAITING_READS_MAX
@@ -90,6 +90,20 @@ def test_entries_leave_the_memory_although_the_appliers_are_stalled(bench):
     write(bench, leader, 60)
 
     assert feed(leader, have=leader.applied_index) == values(60)
+
+
+def test_a_long_backlog_is_read_back_in_several_turns(bench, monkeypatch):
+    monkeypatch.setattr(apply_queue, "READ_BACK_ENTRIES_MAX", 10)
+    leader = bench.elect()
+    write(bench, leader, 60)
+    queue, wake_ups = leader.actor._apply_queue, []
+    queue._wake_at = wake_ups.append
+    queue.start(3)
+
+    queue.send_due(leader.log.committed, 5.0)
+
+    assert (queue.sent_index, wake_ups) == (13, [5.0])
+    assert feed(leader, have=3) == values(60)
 
 
 def test_a_restart_loads_only_the_newest_entries_and_applies_all(bench):
