@@ -81,7 +81,7 @@ def test_progress_request_is_not_repeated_after_its_client_leaves():
 def test_rejected_renewal_fails_every_client_waiting_for_that_lease():
     member = SilentMember()
     line = SharedStream(member, ())
-    line.clients = 2
+    line.clients = dict.fromkeys(range(2))
     clients = [Client(), Client()]
     for client in clients:
         line.renew(7, client)
