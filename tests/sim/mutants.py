@@ -24,6 +24,7 @@ import trouped.raft.replication
 import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
+import trouped.transport.local.streams
 from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
@@ -522,6 +523,11 @@ def evicted_entries_stay_indexed() -> list[Change]:
 def holds_trust_a_lagging_database() -> list[Change]:
     """A gateway holds renewals although its database may lack a grant."""
     return [(renewals.Freshness, "may_hold", lambda *_: True)]
+
+
+def edges_count_only_messages() -> list[Change]:
+    """As in release 0.7, an edge has no limit in bytes."""
+    return [(trouped.transport.local.streams, "UNHANDLED_BYTES_MAX", 1 << 60)]
 
 
 def plant(mutant: str) -> None:

@@ -1,4 +1,4 @@
-"""The real raft node and applier, with calls to the checks. They change no behaviour."""
+"""The real actors, with calls to the checks. They change no behaviour."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from trouped.actors.applier.actor import Applier
+from trouped.actors.gateway.actor import Gateway
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.runtime.base import handles
+from trouped.actors.transport.actor import Transport
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Entry
 
@@ -94,6 +96,7 @@ class ObservedApplier(Applier):
         check.applied(self.member, self._machine)
 
     def _apply_transaction(self, entries) -> None:
+        self.member.world.memory.check("applier", self)
         super()._apply_transaction(entries)
         self.member.cluster.copies.applied(self.member, self._machine)
 
@@ -102,7 +105,30 @@ class ObservedApplier(Applier):
             super().install_snapshot(message)
 
 
-OBSERVED = {RaftNode: ObservedRaftNode, Applier: ObservedApplier}
+class ObservedGateway(Gateway):
+    member: Member
+
+    def flush_iteration(self) -> float:
+        pause = super().flush_iteration()
+        if self._serving:
+            self.member.world.memory.check("gateway", self._serving.local)
+        return pause
+
+
+class ObservedTransport(Transport):
+    member: Member
+
+    def forward(self, message) -> None:
+        super().forward(message)
+        self.member.world.memory.check("transport", self)
+
+
+OBSERVED = {
+    RaftNode: ObservedRaftNode,
+    Applier: ObservedApplier,
+    Gateway: ObservedGateway,
+    Transport: ObservedTransport,
+}
 
 
 def observed(actor_class: type, member: Member) -> type:

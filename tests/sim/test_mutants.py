@@ -70,6 +70,7 @@ FINDINGS = {
     "leaders_append_without_room": ("general", "bytes of entries,"),
     "replay_loads_every_entry": ("general", "bytes of entries at its start"),
     "proposals_wait_without_a_bound": ("general", "bytes of waiting proposals"),
+    "edges_count_only_messages": ("general", "unread bytes of one edge"),
     "evicted_entries_stay_indexed": ("general", "bytes of the index"),
 }
 """The scenario that finds each mutant, and a pattern for what it reports."""

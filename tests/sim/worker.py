@@ -40,6 +40,9 @@ def main(mode: str, is_tiny: bool) -> None:
         _probe_actors(is_tiny)
     for module in ACTOR_MODULES:
         import_module(module)
+    resolve_name("trouped.transport.local.streams").UNHANDLED_BYTES_MAX = resolve_name(
+        "tests.sim.checks.memory:EDGE_BYTES_MAX"
+    )
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 1 << 16), most))
     gc.freeze()

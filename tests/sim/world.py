@@ -125,5 +125,7 @@ class World(Simulation):
         receiver = member.shm.names[frame[2]]
         self.trace.message(member, sender.name, receiver, message, frame)
         self.contracts.sent(receiver, message)
+        if len(frame) > 4096:  # smaller ones are too many to check each
+            self.memory.check_edge(self.bus, member, receiver, frame)
         member.cluster.messages.sent(member, sender.name, receiver, message)
         return member.traps.alter(receiver, message, frame)

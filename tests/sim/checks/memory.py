@@ -8,13 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from trouped.actors.gateway.kv import proposals, reads
 from trouped.actors.raft_node import apply_queue, log
 from trouped.raft.evicted import memory_size
+from trouped.transport.local import streams
+from trouped.transport.local.address import mailbox_address
 from trouped.transport.peers.lanes import CHANNELS, Lane
+from trouped.transport.shm.table import Cell
 
 UNREFUSED_BYTES = 4096
 """For the entries that a full leader still appends: its first, and membership changes."""
 INDEX_ROW_BYTES = 16
+EDGE_BYTES_MAX = 512 << 10
+"""Replaces the limit of an edge, so that the loads of the simulation reach it."""
 
 
 class Bound(NamedTuple):
@@ -32,7 +38,42 @@ def _outbox_bytes(node) -> int:
     return max((outbound._outbox.waiting_bytes for outbound in outbounds), default=0)
 
 
+def _waiting_read_bytes(local) -> int:
+    rounds = (*local.reads.parked, *local.reads._rounds)
+    calls = [call for each in rounds for call, _ in each.reads]
+    return sum(reads.READ_BYTES + reads.request_size(call) for call in calls)
+
+
+def _outbox_excess(transport) -> int:
+    links = transport._peers.links.values() if transport._peers else ()
+    connections = [each for link in links for each in link.connections]
+    return max((c.outbox.waiting_bytes - c.channel.outbox_bytes for c in connections), default=0)
+
+
 BOUNDS = {
+    "gateway": (
+        Bound(
+            "queued writes",
+            lambda local: local.proposals.queue.size,
+            lambda local: local.proposals.queue.bytes_max,
+        ),
+        Bound(
+            "writes in flight",
+            lambda local: local.proposals._outstanding_bytes,
+            lambda _: proposals.CREDIT_BYTES,
+        ),
+        Bound(
+            "waiting reads", _waiting_read_bytes, lambda local: 2 * local.reads.waiting_bytes_max
+        ),
+    ),
+    "applier": (
+        Bound(
+            "waiting entries",
+            lambda applier: sum(len(data) for _, _, data in applier._waiting),
+            lambda _: apply_queue.APPLY_BYTES_MAX,
+        ),
+    ),
+    "transport": (Bound("excess in an outbox", _outbox_excess, lambda _: 0),),
     "raft-node": (
         Bound(
             "entries",
@@ -60,6 +101,11 @@ BOUNDS = {
 }
 
 
+def _stream_of(frame: bytes) -> tuple[int, int]:
+    _, sender, *_, stream = streams._ROUTING.unpack_from(frame)
+    return sender, stream
+
+
 class MemoryCheck:
     def __init__(self) -> None:
         self._item_bytes = 0
@@ -67,6 +113,15 @@ class MemoryCheck:
     def seen(self, entries) -> None:
         """Note entries that were proposed or written. A queue always admits one, however large."""
         self._item_bytes = max([self._item_bytes, *(memory_size([entry]) for entry in entries)])
+
+    def check_edge(self, bus, member, receiver: str, frame: bytes) -> None:
+        """Check what a receiver has not read of the stream to which `frame` is being added."""
+        incarnation = member.shm.get(receiver, Cell.INCARNATION)
+        mailbox = bus.bound.get(mailbox_address(member.run_dir, receiver, incarnation))
+        if mailbox and mailbox.frames:
+            stream = _stream_of(frame)
+            size = sum(len(each) for each in mailbox.frames if _stream_of(each) == stream)
+            assert size <= EDGE_BYTES_MAX, f"the {receiver} has {size} unread bytes of one edge"
 
     def check(self, kind: str, actor: Any, when: str = "") -> None:
         for what, used, limit, has_items in BOUNDS[kind]:
