@@ -29,7 +29,8 @@ from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.fs.timed_calls import HungError, TimedCalls
 
-PART_BYTES: Final = 16 << 20
+PART_BYTES: Final = 8 << 20
+"""An upload holds three parts in memory. S3 allows 10,000, so an object can have 78 GiB."""
 PAGE_NAMES: Final = 1000
 ORDERED_NAMES_MIN: Final = 2000
 """A server that has listed this many names in order, on several pages, is taken to sort them."""
