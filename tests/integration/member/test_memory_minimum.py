@@ -40,6 +40,7 @@ from trouped.transport.local.cgroup import Cgroup
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 MIB: Final = 1 << 20
+TLS_BYTES: Final = 32 * MIB  # as docs/operate/deployment.md advises
 SECONDS: Final = 180.0
 ONE_GATEWAY: Final = "--gateways=1"  # no standby's memory is left over for it
 READ: Final = pb.RangeRequest(key=b"a")
@@ -185,7 +186,9 @@ def test_with_tls_and_a_backup_to_s3_that_has_an_outage(tmp_path: Path) -> None:
         environ = s3_environment(s3.server_port)
         environ |= {"AWS_ENDPOINT_URL_S3": url, "AWS_CA_BUNDLE": str(tls.path)}
         flags = f"--backup-url=s3://{BUCKET}", "--backup-snapshot-interval=10s"
-        with limited_cluster(tmp_path, *flags, tls=tls, environ=lambda _: environ) as cluster:
+        limit = needed_bytes(parse([ONE_GATEWAY, *flags], {})) + TLS_BYTES
+        options = {"limit": limit, "tls": tls, "environ": lambda _: environ}
+        with limited_cluster(tmp_path, *flags, **options) as cluster:
             load(cluster, tls)
             s3.before = lambda _: refusal(403, "AccessDenied")
             with without_kills(cluster, "an outage"):
