@@ -40,7 +40,7 @@ from trouped.transport.local.cgroup import Cgroup
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 MIB: Final = 1 << 20
-TLS_BYTES: Final = 32 * MIB  # as docs/operate/deployment.md advises
+TLS_BYTES: Final = 128 * MIB  # as docs/operate/deployment.md advises
 SECONDS: Final = 180.0
 ONE_GATEWAY: Final = "--gateways=1"  # no standby's memory is left over for it
 READ: Final = pb.RangeRequest(key=b"a")
