@@ -395,6 +395,7 @@ class Links:
                 if out.stream:  # a message after a gap makes the receiver open a new stream
                     out.sequence += 1
                     out.dropped += 1
+                    out.bytes_end = out.counters[Edge.HANDLED_BYTES]  # the old queue is gone
                     self.send(peer, Welcome(self._name, self._incarnation, []), 0)
 
     def _open_incoming(self, peer: str) -> None:

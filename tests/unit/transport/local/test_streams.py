@@ -270,6 +270,22 @@ def test_connection_that_stops_writing_is_replaced(pair: ActorPair, both_ways: b
     assert accepted[0] == Prune(2, 0)
 
 
+def test_a_stalled_connection_is_replaced_although_its_edge_is_full(
+    pair: ActorPair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.transport.local.streams.UNHANDLED_BYTES_MAX", 500)
+    applier = pair.start("applier", 1)
+    pair.start("compactor", 1)
+    run_until(pair, lambda: is_settled(pair))
+    applier._outgoing["compactor"].transmit = lambda frame: None
+    pair.opened.clear()
+
+    applier.send("compactor", SnapshotReceived(bytes(1000)))
+    run_until(pair, lambda: ("applier", "compactor", 0) in pair.opened and is_settled(pair))
+
+    assert applier.send("compactor", Prune(1, 0))
+
+
 def test_backlog_of_a_frozen_receiver_is_kept(pair: ActorPair) -> None:
     applier = pair.start("applier", 1)
     pair.start("compactor", 1)
