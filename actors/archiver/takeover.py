@@ -22,7 +22,7 @@ from trouped.actors.archiver.correction import Correction
 from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.standing import Standing
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.changes import view_of
+from trouped.storage.archive.changes import View, view_of
 from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_claim
 from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.end import WAS_SET_ASIDE, End, check_history, find_end
@@ -81,10 +81,10 @@ class Takeover:
             try:
                 check_history(view, standing.cluster_id, end.segment)
             except ArchiveError as error:
+                refusal = self._maybe_deposed(view, standing, head) or error
                 may_vote = self._correction.may_vote(standing) and len(view.voters()) > 1
                 if not (may_vote and may_share_raft_log(view, standing.cluster_id, head)):
-                    raise
-                refusal = error
+                    raise refusal from None
             else:
                 self._memory.saw(view, head)
                 if self._memory.is_known_to(view, head):
@@ -103,6 +103,17 @@ class Takeover:
             self._correction.set_aside(bucket, head, difference)
             return replace(end, damage=WAS_SET_ASIDE)
         return None
+
+    def _maybe_deposed(self, view: View, standing: Standing, head: Header) -> ArchiveError | None:
+        """Return the refusal for a segment that a restarted successor may have written."""
+        is_stranger = head.cluster_id == standing.cluster_id and not view.has_session(head.session)
+        has_peers = len(view.voters()) > 1
+        if not (is_stranger and 0 < self._memory.sequence < head.sequence and has_peers):
+            return None
+        return ArchiveError(
+            f"an unknown writer has continued the backup (revision {head.end.revision}); either "
+            "this member is no longer the leader, or the destination holds another history"
+        )
 
     def _wrong_result(
         self, bucket: Bucket, standing: Standing, head: Header, refusal: ArchiveError

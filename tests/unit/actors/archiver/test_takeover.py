@@ -124,6 +124,23 @@ def test_former_leader_that_answers_a_claim_only_delays_its_successor(world, tri
     assert is_backed_up(trio)
 
 
+def test_deposed_leader_does_not_advise_a_new_url_for_its_own_backup(world, trio):
+    former, successor, _ = trio.members
+    former.deposed_in, former.is_busy = trio.term, True  # it is paused
+    trio.elect(successor)
+    successor.restart()
+    trio.put()
+    world.run(3)
+    former.is_busy = False
+    former.link.fault = lambda verb: "refused"  # its connection has not survived the pause
+    world.run(2)
+    former.link.fault = lambda verb: None
+    world.run(3)
+    assert "no longer the leader" in former.uploader.stats()["error"]
+    assert "needs its own --backup-url" not in trio.warnings()
+    assert is_backed_up(trio)
+
+
 @pytest.mark.parametrize("compacts", [False, True])
 def test_old_copy_stays_refused_once_it_has_passed_the_backup(world, cluster, compacts):
     old = cluster.copy()
