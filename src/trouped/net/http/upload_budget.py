@@ -11,7 +11,7 @@ capacity, so half-received requests cannot deadlock.
 No memory bound can hold if clients may keep their memory for ever. While uploads wait, therefore:
 
 - A quick upload that is late with its step moves to the slow lane. If that has no room, the upload
-  gets REFUSAL_SECONDS for the step, and is then refused.
+  is refused once it takes REFUSAL_SECONDS for RENEWAL_BYTES.
 - If the slow lane is full, its stalled uploads are refused.
 """
 
@@ -26,6 +26,8 @@ GROWTH: Final = 5
 QUICK_START_SECONDS: Final = 0.05
 QUICK_STEP_SECONDS: Final = 0.2
 REFUSAL_SECONDS: Final = 1.0
+RENEWAL_BYTES: Final = 128 * 1024
+"""Steps grow, so a fixed time for each would refuse steady clients on ordinary links."""
 STALL_SECONDS: Final = 5.0
 PROGRESS_BYTES: Final = 16 * 1024
 """An upload has stalled if it may send, but takes STALL_SECONDS for this much."""
@@ -51,6 +53,8 @@ class Upload:
     lane: _Lane | None = None
     progress_at: float = 0.0
     progress_bytes: int = 0
+    renewed_at: float = 0.0
+    renewed_bytes: int = 0
 
 
 @dataclass(eq=False, slots=True)
@@ -108,6 +112,8 @@ class UploadBudget:
         now = self.clock()
         if received >= upload.progress_bytes + PROGRESS_BYTES:
             upload.progress_at, upload.progress_bytes = now, received
+        if received >= upload.renewed_bytes + RENEWAL_BYTES:
+            upload.renewed_at, upload.renewed_bytes = now, received
         if upload.waits or upload.allowed >= upload.size or 4 * received < 3 * upload.allowed:
             return
         upload.waits = True
@@ -157,7 +163,7 @@ class UploadBudget:
         upload.charged += step
         upload.allowed += step
         upload.waits = False
-        upload.step_at = upload.progress_at = self.clock()
+        upload.step_at = upload.progress_at = upload.renewed_at = self.clock()
         upload.on_allowed()
 
     def _poll_later(self) -> None:
@@ -178,7 +184,7 @@ class UploadBudget:
             if slow.charged <= 2 * self._capacity:
                 quick.remove(upload)
                 slow.add(upload)
-            elif now - upload.step_at >= REFUSAL_SECONDS:
+            elif now - upload.renewed_at >= REFUSAL_SECONDS:
                 refused.append(upload)
         self.release(*refused)
         for upload in refused:

@@ -215,6 +215,15 @@ def test_clients_that_slow_down_midway_lose_their_memory(connect, burst, rate):
     assert server.is_within_bounds()
 
 
+def test_clients_that_keep_sending_are_not_refused_for_a_long_step(connect):
+    server = Server(0)
+    clients = [connect(server, WINDOW, 150_000) for _ in range(3)]
+
+    server.run(10)
+
+    assert [client.received for client in clients] == [[MESSAGE]] * 3
+
+
 @pytest.mark.parametrize(("rate", "is_refused"), [(1000, True), (10_000, False)])
 def test_a_stalled_upload_is_refused_if_a_slow_one_waits(connect, rate, is_refused):
     server = Server(0)
