@@ -11,6 +11,8 @@ Rules:
 2. A client that does not complete its handshake within `handshake_timeout` is disconnected. During
    the handshake, reading pauses once HANDSHAKE_BYTES_MAX of the client's input are unprocessed.
 3. No application data is passed on before the client's certificate has been accepted.
+4. Bytes pass through each `ssl.MemoryBIO` in small slices. That buffer never shrinks, so one large
+   read or write would keep its memory allocated for the life of the connection.
 """
 
 from __future__ import annotations
@@ -39,14 +41,11 @@ if TYPE_CHECKING:
     from trouped.net.tls.certificates import Certificates
 
 HANDSHAKE_SECONDS: Final = 0.001
-HANDSHAKE_BYTES_MAX: Final = 128 * 1024
+HANDSHAKE_BYTES_MAX: Final = 16 * 1024
 PIECE_BYTES: Final = 64 * 1024
-"""The most bytes to encrypt at a time.
-
-Encrypted output passes through an `ssl.MemoryBIO` buffer, which never shrinks. One large write
-would therefore keep that much memory allocated for the life of the connection.
-"""
+"""The most bytes to encrypt at a time."""
 _RECORD_BYTES: Final = 16 * 1024
+"""The most plaintext in a TLS record, and the most bytes to decrypt at a time."""
 
 
 class Handshakes:
@@ -166,6 +165,7 @@ class TlsProtocol(ClientProtocol):
     ) -> None:
         """With `plaintext`, clients that do not start with a TLS handshake are served too."""
         super().__init__(server)
+        self.read_bytes = _RECORD_BYTES  # grows only after the handshake (read_turns.py)
         self.certificate_name = ""
         self._handshakes = handshakes
         self._plaintext = plaintext
@@ -185,10 +185,10 @@ class TlsProtocol(ClientProtocol):
                 self._without_tls(nbytes)
                 return
             self._incoming = ssl.MemoryBIO()
-        self._incoming.write(buffer[:nbytes])
         if self._secured is not None:
-            self._decrypt()
+            self._decrypt(buffer[:nbytes])
             return
+        self._incoming.write(buffer[:nbytes])
         if not self._queued:
             self._queued = True
             self._handshakes.queue(self)
@@ -247,7 +247,7 @@ class TlsProtocol(ClientProtocol):
         self.transport = cast("asyncio.Transport", self._secured)
         self._resume_handshake_reads(plain)
         if incoming.pending:
-            self._decrypt()
+            self._decrypt(memoryview(b""))
 
     def _send(self, plain: asyncio.Transport) -> None:
         if self._outgoing.pending:
@@ -269,28 +269,33 @@ class TlsProtocol(ClientProtocol):
         self.wake_at = server.clock() + CLOSE_TIMEOUT  # in case it never reads the alert
         server.schedule(self)
 
-    def _decrypt(self) -> None:
-        """Decrypt the pending input into the server's shared buffer, and pass it on."""
+    def _decrypt(self, data: memoryview) -> None:
+        """Decrypt the pending input and `data` into the server's shared buffer, and pass it on."""
         tls, incoming, buffer = self._tls, self._incoming, self._server.buffer
         assert tls is not None
         assert incoming is not None
+        if len(data) > _RECORD_BYTES:
+            data = memoryview(bytes(data))  # the plaintext would overwrite the later slices
         filled, ended = 0, False
-        try:
-            while incoming.pending or tls.pending():
+        while data or incoming.pending or tls.pending():
+            if data and not incoming.pending:
+                incoming.write(data[:_RECORD_BYTES])
+                data = data[_RECORD_BYTES:]
+            try:
                 count = tls.read(RECEIVE_BYTES, buffer[filled:])
-                if not count:
-                    ended = True
-                    break
-                filled += cast(int, count)
-                if filled > RECEIVE_BYTES - _RECORD_BYTES:
-                    super().received(filled)
-                    filled = 0
-        except ssl.SSLWantReadError:
-            pass  # the rest of the record has not arrived yet
-        except ssl.SSLError:
-            if self.transport is not None and not self.transport.is_closing():
-                self.abort()
-            return
+            except ssl.SSLWantReadError:
+                continue
+            except ssl.SSLError:
+                if self.transport is not None and not self.transport.is_closing():
+                    self.abort()
+                return
+            if not count:
+                ended = True
+                break
+            filled += cast(int, count)
+            if filled > RECEIVE_BYTES - _RECORD_BYTES:
+                super().received(filled)
+                filled = 0
         if filled:
             super().received(filled)
         if self._secured is not None:

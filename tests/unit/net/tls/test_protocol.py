@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import socket
 import ssl
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from random import randbytes
 from typing import Any, cast
 
 import grpc
@@ -86,25 +89,25 @@ def site(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> Iterator[Site]:
 
 def test_http1_requests_and_grpc_calls_are_served(site: Site) -> None:
     site.start()
-    roots = site.authority.path.read_bytes()
+    roots, large = site.authority.path.read_bytes(), randbytes(1_500_000)
 
-    def call(size: int) -> bytes:
+    def call(message: bytes) -> bytes:
         credentials = grpc.ssl_channel_credentials(roots)
         with grpc.secure_channel(f"localhost:{site.port}", credentials) as channel:
-            answer = channel.unary_unary(ECHO.decode())(b"x" * size, timeout=PATIENCE)
+            answer = channel.unary_unary(ECHO.decode())(message, timeout=PATIENCE)
         assert isinstance(answer, bytes)
         return answer
 
     async def both() -> tuple[bytes, bytes, bytes]:
         page = await site.get(site.context(None, "h2", "http/1.1"))
-        return page, await asyncio.to_thread(call, 1), await asyncio.to_thread(call, 1_500_000)
+        return page, await asyncio.to_thread(call, b"x"), await asyncio.to_thread(call, large)
 
     page, small, big = site.run(both())
 
     assert page.startswith(b"HTTP/1.1 200 OK\r\n")
     assert page.endswith(b"\r\n\r\nok")
     assert small == b"x"
-    assert len(big) == 1_500_000
+    assert big == large
     assert site.refused == []
 
 
@@ -227,6 +230,60 @@ def test_stalled_handshake_times_out_and_buffers_little(site: Site) -> None:
         assert site.run(talk()) == 1
 
     assert site.refused == ["tls: the handshake did not complete in time"]
+
+
+class MallocInfo(ctypes.Structure):
+    """glibc's `struct mallinfo2`."""
+
+    NAMES = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
+    _fields_ = tuple((name, ctypes.c_size_t) for name in NAMES.split())
+
+
+def allocated_bytes() -> int:
+    """Return what this process has allocated with malloc, which includes OpenSSL's buffers."""
+    mallinfo = getattr(ctypes.CDLL(None), "mallinfo2", None) or pytest.skip("needs glibc 2.33")
+    mallinfo.restype = MallocInfo
+    info = mallinfo()
+    return int(info.uordblks + info.hblkhd)
+
+
+def test_large_request_leaves_no_large_buffer_in_its_connection(site: Site) -> None:
+    site.start()
+    context, connections = site.context(), 10
+    body = bytes(1 << 20)
+    request = b"GET /health HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body
+
+    async def upload(sock: socket.socket) -> None:
+        async def receive() -> None:
+            incoming.write(await site.loop.sock_recv(sock, 4096))
+
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+        while True:
+            try:
+                tls.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                await site.loop.sock_sendall(sock, outgoing.read())
+                await receive()
+        tls.write(request)  # arrives together with the end of the handshake
+        await site.loop.sock_sendall(sock, outgoing.read())
+        while True:
+            try:
+                assert tls.read().startswith(b"HTTP/1.1 200 OK")
+                return
+            except ssl.SSLWantReadError:
+                await receive()
+
+    before = allocated_bytes()
+    with ExitStack() as stack:
+        for _ in range(connections):
+            sock = stack.enter_context(socket.create_connection(("127.0.0.1", site.port)))
+            sock.setblocking(False)
+            site.run(upload(sock))
+
+        assert site.server.connections == connections
+        assert (allocated_bytes() - before) // connections < 96 * 1024
 
 
 def test_burst_of_handshakes_yields_to_other_work() -> None:
