@@ -16,11 +16,12 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from itertools import chain, pairwise
 from typing import Any, Final
 
 import boto3
+import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
@@ -272,7 +273,10 @@ class _Connection:
 
     def __init__(self) -> None:
         # Unlike AWS's other tools, boto3 knows only AWS_DEFAULT_REGION.
-        session = boto3.session.Session(region_name=os.environ.get("AWS_REGION") or None)
+        region = os.environ.get("AWS_REGION") or None
+        core = botocore.session.get_session()
+        session = boto3.session.Session(region_name=region, botocore_session=core)
+        core.register_component("data_loader", _model_loader())
         self._client = session.client("s3", config=_CONFIG)
         found = session.get_credentials()
         self.credentials = found and found.get_frozen_credentials()
@@ -280,6 +284,16 @@ class _Connection:
 
     def request(self, operation: str, parameters: Mapping[str, Any]) -> Callable[[], Any]:
         return partial(getattr(self._client, operation), **parameters)
+
+
+@cache
+def _model_loader() -> Any:
+    """Return the loader of boto3's API models, which all clients share.
+
+    Each failed request replaces the client. With models of its own, every old client would hold
+    12 MiB until the next full garbage collection.
+    """
+    return botocore.session.get_session().get_component("data_loader")
 
 
 def _status(error: ClientError) -> object:

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 
@@ -64,6 +65,17 @@ def test_deletion_stops_at_a_locked_object(server, bucket):
     server.before = lambda request: request.key == "one/f/b" and refusal(403, "AccessDenied")
     assert "longer than the lock" in failure_of(lambda: bucket.delete(["f/a", "f/b", "f/c"]))
     assert list(bucket.names("f")) == ["f/b", "f/c"]
+
+
+def test_client_that_replaces_a_refused_one_takes_little_memory(server, bucket):
+    server.before = lambda _: refusal(403, "AccessDenied")
+    tracemalloc.start()
+    try:
+        failure_of(lambda: bucket.create("f/a", [SMALL]))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 4 << 20
 
 
 def test_credentials_are_read_again_even_during_an_upload(server, tmp_path, monkeypatch):
