@@ -36,6 +36,9 @@ def needed_bytes(settings: Settings[Any]) -> int:
     """Return the least memory with which a member is safe from the OOM killer under load."""
     steady = _actors_bytes(settings) + MARGIN_BYTES
     for_writes = steady + (settings.gateways + 1) * BURST_BYTES
+    if settings.backup_url.startswith("s3:") and not settings.standby_gateways:
+        # A snapshot's upload may coincide with the burst. An idle standby leaves room for that.
+        for_writes += BURST_BYTES
     needed = max(for_writes, steady * 8 // 7)  # responses get an eighth
     return needed + -needed % STEP_BYTES
 

@@ -40,7 +40,6 @@ from trouped.transport.local.cgroup import Cgroup
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 MIB: Final = 1 << 20
-TLS_BYTES: Final = 128 * MIB  # as docs/operate/deployment.md advises
 SECONDS: Final = 180.0
 ONE_GATEWAY: Final = "--gateways=1"  # no standby's memory is left over for it
 READ: Final = pb.RangeRequest(key=b"a")
@@ -175,7 +174,12 @@ def test_with_a_backup_to_s3_and_tracing(tmp_path: Path) -> None:
         assert s3.objects
 
 
-def test_with_tls_and_a_backup_to_s3_that_has_an_outage(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("gateways", "limit"), [(ONE_GATEWAY, 0), ("--gateways=0", 512 * MIB)], ids=["least", "chart"]
+)
+def test_with_tls_and_a_backup_to_s3_that_has_an_outage(
+    tmp_path: Path, gateways: str, limit: int
+) -> None:
     pytest.importorskip("boto3")
     tls = Authority(tmp_path / "certificates")
     pair, context = tls.issue("s3"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -185,8 +189,7 @@ def test_with_tls_and_a_backup_to_s3_that_has_an_outage(tmp_path: Path) -> None:
         url = f"https://127.0.0.1:{s3.server_port}"
         environ = s3_environment(s3.server_port)
         environ |= {"AWS_ENDPOINT_URL_S3": url, "AWS_CA_BUNDLE": str(tls.path)}
-        flags = f"--backup-url=s3://{BUCKET}", "--backup-snapshot-interval=10s"
-        limit = needed_bytes(parse([ONE_GATEWAY, *flags], {})) + TLS_BYTES
+        flags = f"--backup-url=s3://{BUCKET}", "--backup-snapshot-interval=10s", gateways
         options = {"limit": limit, "tls": tls, "environ": lambda _: environ}
         with limited_cluster(tmp_path, *flags, **options) as cluster:
             load(cluster, tls)

@@ -43,6 +43,7 @@ def advice(memory_mib: int, flags: str) -> list[str]:
         ("--gateways=3", 512, ", or lower --gateways"),
         (FILE, 448, ""),
         (S3, 512, ""),
+        (f"{S3} --gateways=1", 512, ""),
         ("--follow=http://source.test:2379", 576, ""),
     ],
 )
