@@ -269,7 +269,8 @@ class Histogram:
     def observe_all(self, durations_ns: Sequence[int]) -> None:
         """Count many durations."""
         for nanoseconds in durations_ns:
-            self.observe(nanoseconds)
+            self._slots[bisect_left(_BUCKET_NS, nanoseconds)] += 1
+        self._slots[15] += sum(durations_ns)
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""

@@ -287,20 +287,20 @@ class Links:
             sequence,
             out.stream,
         )
-        has_room = out.bytes_end - counters[Edge.HANDLED_BYTES] < UNHANDLED_BYTES_MAX
+        frame = header + data
         try:
-            if has_room and self.faults is None:
-                out.transmit(header + data)
-            elif has_room and self.faults is not None:
-                self._send_faulty(self.faults, receiver, body, header + data)
+            if out.bytes_end - counters[Edge.HANDLED_BYTES] >= UNHANDLED_BYTES_MAX:
+                raise zmq.Again  # like a queue that is full of messages
+            if self.faults is None:
+                out.transmit(frame)
+            else:
+                self._send_faulty(self.faults, receiver, body, frame)
         except zmq.Again:
-            has_room = False
-        if not has_room:
             out.dropped += 1
             counters[Edge.DROPPED] += 1
             self.recorder.add(Kind.DROPPED, header, now)
             return False
-        out.bytes_end += _HEADER.size + size
+        out.bytes_end += len(frame)
         self.recorder.add(Kind.OUT, header, now)
         if sequence - counters[Edge.HANDLED] < BACKLOG_RECORDS:
             offset = sequence % BACKLOG_RECORDS * BACKLOG_RECORD_BYTES
