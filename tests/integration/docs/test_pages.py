@@ -23,9 +23,9 @@ FOREIGN = {
     "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
     "entrypoint", "load", "now", "peer-urls", "profile", "shell", "sort-by", "stream", "system",
     "from-file", "greeting-pause", "network", "no-healthcheck", "physical", "replicas", "user",
-    "reuse-values", "set",
+    "reuse-values", "set", "junitxml",
 }  # fmt: skip
-"""Options of etcdctl, pip, docker, helm, kubectl and systemctl that the pages use."""
+"""Options of etcdctl, pip, pytest, docker, helm, kubectl and systemctl that the pages use."""
 SUFFIXES = "py|md|yaml|toml|cfg|sh|proto"
 NOT_OURS = {"certificates.sh", "member/replaced-INDEX"}
 """Files that the reader, or a member, writes."""

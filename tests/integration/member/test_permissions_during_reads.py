@@ -66,7 +66,7 @@ def stream_across(site: Member, token: str, request: Message) -> int | str:
     [
         ("kept", pb.AuthRoleAddRequest(name="unrelated"), KEYS),
         ("lost", pb.AuthUserRevokeRoleRequest(name="lost", role="reader"), "permission denied"),
-        ("gone", pb.AuthUserDeleteRequest(name="gone"), "invalid auth token"),
+        ("gone", pb.AuthUserDeleteRequest(name="gone"), "permission denied"),
     ],
 )
 def test_a_stream_continues_only_while_its_user_may_read(
