@@ -19,6 +19,7 @@ from trouped.daemon.log_sink import LogSink, fatal
 from trouped.environment import env
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.listen import BoundSocket, bind_urls
+from trouped.storage.db.database import exists
 from trouped.storage.fs.claims import claim
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.quarantine import Cause, quarantine_for
@@ -156,8 +157,9 @@ def start(config: Config, sink: LogSink) -> int:
             raise
         code, was_asked_to_stop = STORAGE_EXIT_CODE, False
     else:
+        if initialized or not exists(config.member_dir / "db"):  # else the raft node may refuse
+            claim(config.wal_directory)
         claim(config.member_dir / "db")
-        claim(config.wal_directory)
         run_dir = run_directory(config, os.environ)
         try:
             code, was_asked_to_stop = serve(

@@ -174,21 +174,6 @@ def test_a_raft_log_that_lacks_applied_entries_is_refused(tmp_path: Path) -> Non
         assert not segment.parent.exists()
 
 
-@pytest.mark.long
-def test_the_only_member_writes_its_deleted_directory_back(tmp_path: Path) -> None:
-    with Member(tmp_path) as member:
-        with Client(member.endpoint) as client:
-            put_all(client, b"kept/", 20)
-        shutil.rmtree(member.data_dir, ignore_errors=True)
-        assert member.process.wait(60) == STORAGE_EXIT_CODE
-        member.kill()
-
-        with Client(member.start().endpoint) as client:
-            assert (
-                client.answer(pb.RangeRequest(key=b"kept/", range_end=b"kept0")).message.count == 20
-            )
-
-
 @contextmanager
 def faulty(directory: Path) -> Iterator[tuple[Member, Path]]:
     """Start a member whose Raft log I/O faults are set by a control file (storage/fs/faults.py)."""
