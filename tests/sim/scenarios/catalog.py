@@ -69,6 +69,7 @@ SCENARIOS = {
     "slow-disks": Listing("stalls:SlowDisks", 6, allows_tiny=False),
     "stalled-actors": Listing("stalls:StalledActors", 3),
     "stall-during-removal": Listing("stalls:StallDuringRemoval", 3),
+    "write-after-removal": Listing("stalls:WriteAfterRemoval", 2),
     "hung-follower": Listing("stalls:HungFollower", 3),
     "steady-leader": Listing("steady_leader:SteadyLeader", 6, allows_tiny=False),
     "failover": Listing("steady_leader:Failover", 6, allows_tiny=False),

@@ -140,6 +140,32 @@ class StallDuringRemoval(_Quiet):
         await membership.remove(leaving)
 
 
+class WriteAfterRemoval(_Quiet):
+    """A write that follows its member's removal in the Raft log fails, and crashes no gateway."""
+
+    sizes = (3,)
+    flags = _Quiet.flags | {"strict-reconfig-check": "false"}
+
+    async def disturb(self) -> None:
+        await asyncio.sleep(3.0)
+        cluster, leader = self.cluster, await self.cluster.await_leader()
+        leaving = cluster.others(leader)[0]
+        for member in cluster.members:  # so that none acts on the removal
+            member.freeze("applier", 0.8)
+        operator = Client(cluster, "operator", member=leader)
+        removal = asyncio.create_task(operator.call("Cluster/MemberRemove", ID=leaving.id))
+        await self.world.until(
+            "the leader has the removal", lambda: leader.node.raft.log.conf_indexes
+        )
+
+        write = Client(cluster, "client", member=leaving).call("KV/Put", key=b"late")
+        (outcome,) = await asyncio.gather(write, return_exceptions=True)
+
+        assert "server stopped" in str(outcome), outcome
+        await asyncio.gather(removal, return_exceptions=True)
+        await membership.remove(leaving)
+
+
 class HungFollower(_Quiet):
     """A follower whose applier hangs stops taking entries, so that they do not fill its disk."""
 
