@@ -153,7 +153,7 @@ class LocalDispatcher:
             timeout=timeout,
             clock=lambda: env.boottime_ns() / 1e9,
             granted_ttl=self._granted_ttl,
-            when_current=lambda done: self.read(Outcome(), lambda *_: done(), serializable=False),
+            when_current=self._read_leases_sum,
             min_ttl=min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms),
         )
         self.member_changes = self._make_member_changes(timeout)
@@ -316,6 +316,9 @@ class LocalDispatcher:
         self.lease_calls.ask(kind, lease, answer, token)
         if self.lease_calls.queued:
             self._actor.schedule_flush()
+
+    def _read_leases_sum(self, done: Callable[[int | None], None]) -> None:
+        self.read(Outcome(), lambda view, _: done(view.leases_sum()), serializable=False)
 
     def _granted_ttl(self, lease_id: int) -> int:
         lease = self.reader.lease(lease_id)

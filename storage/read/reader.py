@@ -54,6 +54,7 @@ from trouped.storage.db.store import (
     load_rehash,
     meta,
 )
+from trouped.storage.db.table_sums import LEASES, stored_sums
 from trouped.storage.read.piece_cache import KEYS_MIN
 from trouped.storage.read.scan import HashScan, Scan, ScanPool, never
 from trouped.storage.read.txn_scan import TxnScan
@@ -249,6 +250,11 @@ class View:
     def lease(self, lease_id: int) -> Lease | None:
         """Return a lease, or None."""
         return load_lease(self._queries, lease_id)
+
+    def leases_sum(self) -> int | None:
+        """Return the checksum of all leases, or None if the database has none."""
+        sums = stored_sums(self._execute)
+        return sums[LEASES] if sums else None
 
     def lease_keys(self, lease_id: int) -> list[bytes]:
         """Return the keys attached to a lease, sorted."""

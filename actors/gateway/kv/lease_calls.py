@@ -104,13 +104,13 @@ class LeaseCalls:
         timeout: float,
         clock: Callable[[], float],
         granted_ttl: Callable[[int], int],
-        when_current: Callable[[Callable[[], None]], None],
+        when_current: Callable[[Callable[[int | None], None]], None],
         min_ttl: int,
     ) -> None:
         """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer.
 
         `clock` keeps running while the machine sleeps, as leases do. `granted_ttl(lease)` reads the
-        database. `when_current(done)` calls `done` if a linearizable read succeeds.
+        database. `when_current(done)` passes `done` the leases' checksum from a linearizable read.
         """
         self._clock = clock
         self._granted_ttl = granted_ttl
@@ -160,11 +160,18 @@ class LeaseCalls:
         if freshness.is_read_due(now):
             freshness.asked_at = now
             self._when_current(partial(self._confirmed, now))
-        # The lease may have been revoked, and granted again with a shorter TTL.
-        return freshness.may_hold(now) and self._granted_ttl(new.lease) == last.ttl
+        if not freshness.may_hold(now):
+            return False
+        # The lease may have been revoked, and granted again with a shorter TTL. Reading it for
+        # every renewal would cost a fleet a fifth more CPU.
+        leases_sum, ttl = last.looked_up
+        if leases_sum is None or leases_sum != freshness.leases_sum:
+            ttl = self._granted_ttl(new.lease)
+        new.looked_up = freshness.leases_sum, ttl
+        return ttl == last.ttl
 
-    def _confirmed(self, asked_at: float) -> None:
-        self._freshness.confirmed_at = asked_at
+    def _confirmed(self, asked_at: float, leases_sum: int | None) -> None:
+        self._freshness.confirmed_at, self._freshness.leases_sum = asked_at, leases_sum
 
     def _release(self) -> None:
         self.queued += self._held

@@ -32,6 +32,8 @@ class Renewal:
     answered_at: float = 0.0
     ttl: int = 0
     """0 until the lessor has renewed the lease."""
+    looked_up: tuple[int | None, int] = (None, 0)
+    """`Freshness.leases_sum` when the database was last asked for the TTL, and its answer."""
 
 
 def may_hold(last: Renewal, lease: int, now: float) -> bool:
@@ -49,6 +51,8 @@ class Freshness:
     """When the last linearizable read began."""
     confirmed_at: float = -inf
     """When the last linearizable read that was served began."""
+    leases_sum: int | None = None
+    """The checksum of all leases that this read saw, if known. Every grant changes it."""
 
     def is_read_due(self, now: float) -> bool:
         """Return whether another read must begin, so that holding need not pause."""

@@ -50,7 +50,8 @@ class Harness:
         self.timers: list[Callable[[], None]] = []
         self.leader = True
         self.now, self.ttl = 0.0, 10
-        self.when_current: Callable[[Callable[[], None]], None] = lambda done: done()
+        self.leases_sum: int | None = None
+        self.when_current = lambda done: done(self.leases_sum)
         self.calls = LeaseCalls(
             "gateway-0",
             self._send,
@@ -267,10 +268,26 @@ def test_renewals_are_held_only_shortly_after_a_linearizable_read_began(harness)
 
     assert not is_held(10.0)
     harness.now = 10.8
-    reads.pop()()
+    reads.pop()(None)
     assert (is_held(10.9), len(reads)) == (True, 0)
     assert (is_held(11.5), len(reads)) == (True, 1)
     assert (is_held(11.6), len(reads)) == (False, 1)
+
+
+@pytest.mark.parametrize(
+    ("sums", "is_read_again"), [((1, 1), False), ((1, 2), True), ((None, None), True)]
+)
+def test_the_ttl_is_read_again_unless_no_lease_has_changed(harness, sums, is_read_again):
+    harness.calls.answered(harness.ask(5), [10])
+    harness.leases_sum = sums[0]
+    harness.ask(5, now=3.5)
+    harness.fire_timers(3.75)
+    harness.calls.answered(harness.sent[-1].ids, [10])
+    harness.leases_sum, harness.ttl = sums[1], 2
+
+    harness.ask(5, now=7.0)
+
+    assert len(harness.sent) == (3 if is_read_again else 2)
 
 
 @pytest.fixture
