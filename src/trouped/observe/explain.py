@@ -2,7 +2,8 @@
 
 The command needs no instrumentation of its own. It reads the actors' flight recorders, which are
 ring buffers of each actor's recent messages. They remain readable when an actor is stuck or dead,
-and cover about the last hundred batches of requests.
+and cover about the last hundred batches of requests. Older slow requests come from the gateways,
+which explain them in the same way before their records are overwritten.
 
 1. `explain_records` finds the flight recorder entries of a request.
 2. `explain_stages` divides the request's latency into spans, each spent in one actor.
@@ -11,7 +12,9 @@ and cover about the last hundred batches of requests.
 
 from __future__ import annotations
 
+import re
 import time
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
@@ -22,6 +25,7 @@ from trouped.observe.explain_spans import UNRECORDED, Span
 from trouped.observe.explain_stages import read_stages, write_stages
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import TIMEOUT_SECONDS, ask_actor, ask_all
+from trouped.observe.peers import member_names
 from trouped.transport.shm.recorder import Kind, Record
 
 IN_FLIGHT_NS: Final = 250_000_000
@@ -117,21 +121,28 @@ class Explainer:
 
 
 def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) -> dict[str, Any]:
-    """Return latency breakdowns of a member's slowest recent batches and calls.
+    """Return latency breakdowns of a member's slowest batches and calls.
 
-    Only batches that are still in their gateway's flight recorder (a ring buffer of its recent
-    messages) are considered. If other actors' recorders have overwritten a request's stages, the
-    gateway's capture of the request takes their place.
+    They are those in the flight recorders, and all that the gateways have kept.
     """
     live = Explainer(view, may_query=True).all(round(slower_than_ms * 1e6))
-    found = [one.to_dict() for one in live]
-    if not all(map(is_complete, found)):
-        found = _completed(found, [one for saved in _saved(view) for one in _captured(saved)])
-    gateways = (name for name in view.actors() if name.startswith("gateway-"))
-    for answer in ask_all(view, dict.fromkeys(gateways, "slow-calls"), TIMEOUT_SECONDS).values():
-        found += [one for one in answer["calls"] if one["total_ns"] >= slower_than_ms * 1e6]
+    saved = _saved(view)
+    captured = [one for of in saved for one in (*of.get("slowest", ()), *of.get("slow", ()))]
+    samples = [one for of in saved for one in of.get("samples", ())]
+    recorded = _completed([one.to_dict() for one in live], captured)
+    unique = {  # calls may begin at the same time, and have no correlation number
+        (_key(one), one["correlation"] or one["total_ns"]): one
+        for one in (*samples, *captured, *_slow_calls(view), *recorded)
+    }
+    found = [one for one in unique.values() if one["total_ns"] >= slower_than_ms * 1e6]
     found.sort(key=_duration, reverse=True)
-    return {"explained": len(found), "slowest": _with_timestamps(found[:limit])}
+    return {"explained": len(found), "slowest": _for_display(view, found[:limit])}
+
+
+def _slow_calls(view: MemberView) -> list[dict[str, Any]]:
+    gateways = (name for name in view.actors() if name.startswith("gateway-"))
+    answers = ask_all(view, dict.fromkeys(gateways, "slow-calls"), TIMEOUT_SECONDS)
+    return [one for answer in answers.values() for one in answer["calls"]]
 
 
 def is_complete(explained: dict[str, Any]) -> bool:
@@ -174,10 +185,6 @@ def _saved(view: MemberView) -> list[dict[str, Any]]:
     return [ask_actor(view, name, "slow") or {} for name in gateways]
 
 
-def _captured(saved: dict[str, Any]) -> list[dict[str, Any]]:
-    return [*saved.get("slowest", ()), *saved.get("slow", ())]
-
-
 def _key(explained: dict[str, Any]) -> tuple[int, str]:
     return explained["began_ns"], explained["gateway"]
 
@@ -208,8 +215,23 @@ def kept(
     return {
         "explained": len(chosen),
         "slow": len(found),
-        "slowest": _with_timestamps(chosen[:limit]),
+        "slowest": _for_display(view, chosen[:limit]),
     }
+
+
+def _for_display(view: MemberView, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    names = member_names(view) if found else {}
+    return _with_timestamps([with_member_names(one, names) for one in found])
+
+
+def with_member_names(explained: dict[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
+    """Replace the member IDs in an explained request's texts with the members' `names`."""
+
+    def named(text: str) -> str:
+        return re.sub(r"\b[0-9a-f]{8,16}\b", lambda word: names.get(word[0], word[0]), text)
+
+    spans = [span | {"behind": named(span["behind"])} for span in explained["spans"]]
+    return explained | {"verdict": named(explained["verdict"]), "spans": spans}
 
 
 def _with_timestamps(found: list[dict[str, Any]]) -> list[dict[str, Any]]:

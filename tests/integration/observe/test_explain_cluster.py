@@ -57,10 +57,6 @@ def is_quick(cluster: Cluster) -> bool:
     return max(took.values()) < SLOW_MS / 4000
 
 
-def identity(cluster: Cluster, member: ClusterMember) -> str:
-    return f"{cluster.status(member).header.member_id:x}"
-
-
 def explained(view: MemberView, since_ns: int, operation: str) -> dict[str, Any]:
     """Return the explanation of the slowest request with this operation since a given time."""
     found: list[dict[str, Any]] = explain.explain(view, limit=1000)["slowest"]
@@ -110,13 +106,13 @@ def test_slow_follower_disks_are_explained_as_a_quorum_wait(
     said = one["verdict"].partition(": ")[2]
     head, _, named = said.partition("in raft-node, waiting for a quorum of followers: ")
     assert head, one
-    assert named in {f"{identity(cluster, member)} answered last" for member in followers}
+    assert named in {f"{member.name} answered last" for member in followers}
 
 
 def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     followers = cluster.others(leader)
-    names = {identity(cluster, member) for member in followers}
+    names = {member.name for member in followers}
     slow_disks(*followers)
     with Client(leader.endpoint) as client:
         seen: list[str] = []
@@ -140,7 +136,6 @@ def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[...,
 def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     asked, other = cluster.others(leader)
-    name = identity(cluster, leader)
     slow_disks(leader, other)  # with one of them there is a quorum
     since = time.monotonic_ns()
 
@@ -149,7 +144,7 @@ def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[
     _, waits, named = one["verdict"].partition("in raft-node, waiting for the leader: ")
     assert waits, one
     assert cluster.leader() is leader
-    assert named == name
+    assert named == leader.name
 
 
 def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.gateway.http.slowest_requests import SLOWEST_MAX
 from trouped.actors.messages import Applied, Propose
+from trouped.cli.troupectl import run
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
@@ -243,3 +245,33 @@ def test_a_slow_put_is_kept_and_logged(tmp_path: Path) -> None:
         eventually(is_kept, "a slow put is kept")
         eventually(lambda: '"msg":"request stats"' in member.log, "it is logged")
         assert "pa55word" not in member.log
+
+
+@pytest.mark.e2e
+def test_explain_shows_a_slow_put_once_even_after_its_records_are_overwritten(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Member(tmp_path, flags=["--enable-faults"]) as member, Client(member.endpoint) as client:
+        view = member.view
+
+        def is_kept() -> bool:
+            injector.inject(view, "slow", "applier", ms=400, count=1, prefix="slow")
+            client.put(b"slow", b"")
+            return bool(explain.kept(view, slower_than_ms=400)["slow"])
+
+        def times_shown() -> int:
+            command = ["explain", "--over=400ms", "--limit=99", "--json"]
+            assert run([*command, f"--run-dir={view.run_dir}"]) == 0
+            shown = json.loads(capsys.readouterr().out)["slowest"]
+            return [one["began_ns"] for one in shown].count(began_ns)
+
+        def is_overwritten() -> bool:
+            for _ in range(50):
+                client.put(b"fast", b"")
+            return all(one.began_ns != began_ns for one in explain.Explainer(view).all())
+
+        eventually(is_kept, "a slow put is kept")
+        began_ns = explain.kept(view, slower_than_ms=400)["slowest"][0]["began_ns"]
+        assert times_shown() == 1
+        eventually(is_overwritten, "its records are overwritten")
+        assert times_shown() == 1

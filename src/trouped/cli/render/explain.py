@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any, Final
 
 from rich.console import Group, RenderableType
@@ -12,6 +13,7 @@ from trouped.observe.explain_spans import IN_MAILBOX, SYNCING
 from trouped.observe.units import clock, counted, duration
 
 BAR_MAX: Final = 40
+DATED_FROM_SECONDS: Final = 12 * 3600
 TEXT_WIDTH: Final = 60
 """The characters reserved in each line of a waterfall chart for the text beside the bar."""
 
@@ -19,7 +21,7 @@ TEXT_WIDTH: Final = 60
 def render(found: dict[str, Any], width: int) -> RenderableType:
     """Render a waterfall chart for each request in `found["slowest"]`, in that order."""
     if not found["slowest"]:
-        return Text("no such request is in the recorders")
+        return Text("no such request is recorded or kept")
     parts: list[RenderableType] = []
     for one in found["slowest"]:
         parts += [Text(), *_waterfall(one, width)]
@@ -46,12 +48,18 @@ def _waterfall(one: dict[str, Any], width: int) -> list[RenderableType]:
     asked = one["kind"]
     if one["requests"]:
         asked += f" of {counted(one['requests'], 'request')}"
-    began = f" at {clock(one['ts'])[:-4]}" if "ts" in one else ""
+    began = f" at {_moment(one['ts'])}" if "ts" in one else ""
     return [
         Text(one["verdict"], "bold"),
         Text(f"{asked} by {one['gateway']}{began}", "dim"),
         table(columns, rows, width),
     ]
+
+
+def _moment(ts: float) -> str:
+    """Format a time of day, with its date if it is old: a slow request may be kept for days."""
+    is_old = abs(time.time() - ts) > DATED_FROM_SECONDS
+    return (time.strftime("%Y-%m-%d ", time.localtime(ts)) if is_old else "") + clock(ts)[:-4]
 
 
 def _description(span: dict[str, Any]) -> str:

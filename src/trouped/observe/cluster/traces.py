@@ -7,11 +7,11 @@ same interval, for this request or for others.
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from trouped.observe import activity
 from trouped.observe.cluster.members import MemberAnswer, Members
+from trouped.observe.explain import with_member_names
 
 
 def slowest(members: Members) -> list[dict[str, Any]]:
@@ -46,17 +46,11 @@ def traced(members: Members, trace_id: str = "") -> dict[str, Any]:
 def _requests(answers: list[MemberAnswer]) -> list[dict[str, Any]]:
     """Merge the members' requests. `began_ns` is converted to the local member's clock."""
     names = {answer.id: answer.name for answer in answers}
-
-    def named(text: str) -> str:
-        return re.sub(r"\b[0-9a-f]{8,16}\b", lambda word: names.get(word[0], word[0]), text)
-
     found = [
-        one
+        with_member_names(one, names)
         | {
             "id": activity.request_id(int(answer.id, 16), one),
             "member": answer.name,
-            "verdict": named(one["verdict"]),
-            "spans": [span | {"behind": named(span["behind"])} for span in one["spans"]],
             "began_ns": one["began_ns"] - answer.clock_offset_ns,
         }
         for answer in answers
