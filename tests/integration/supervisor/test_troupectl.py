@@ -135,6 +135,7 @@ def test_top_runs_until_q_is_pressed(
 
         monkeypatch.setattr(sys, "stdin", stdin)
         monkeypatch.setattr(top, "samples", press_q)
+        monkeypatch.setenv("COLUMNS", "120")  # wide enough for process IDs
         show_live(view)
 
     printed = capsys.readouterr().out

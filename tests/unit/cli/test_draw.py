@@ -104,8 +104,8 @@ def test_headings_are_complete_in_narrow_terminals(name: str) -> None:
         assert not any("…" in line for line in lines), width
 
 
-def test_top_has_waits_and_work_at_120_characters_and_all_at_200() -> None:
-    narrow, wide = (printed("top", width).splitlines()[0] for width in (120, 200))
+def test_top_has_waits_and_work_at_80_characters_and_all_at_200() -> None:
+    narrow, wide = (printed("top", width).splitlines()[0] for width in (80, 200))
 
     assert "wait p99" in narrow
     assert "work p99" in narrow
@@ -179,6 +179,13 @@ def test_a_waterfall_shows_when_each_span_was() -> None:
     assert explain.bar(50, 50, 100) == " " * 20 + "█" * 20
     assert explain.bar(99, 0, 100) == " " * 39 + "█"
     assert explain.bar(0, 100, 100, width=8) == "█" * 8
+
+
+def test_only_an_old_request_is_shown_with_its_date(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "at 2026-12-21 03:40:53.40" in printed("explain", 120)
+
+    monkeypatch.setattr(time, "time", lambda: samples.TS + 60)
+    assert "at 03:40:53.40" in printed("explain", 120)
 
 
 def test_only_the_render_package_imports_rich() -> None:

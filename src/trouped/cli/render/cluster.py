@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import quote
 
-from rich.console import Group, RenderableType
+from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
 from trouped.base.redaction import map_strings, printable
@@ -15,6 +15,7 @@ from trouped.cli.render.findings import STYLES, header
 from trouped.cli.render.live import Selection
 from trouped.cli.render.table import Column, table
 from trouped.observe.health.model import judged
+from trouped.observe.units import counted
 
 COLUMNS: Final = (
     Column("member"),
@@ -27,31 +28,62 @@ COLUMNS: Final = (
     Column("writes/s", right=True, rank=2),
     Column("condition", wraps=True),
 )
+REQUEST_PATH: Final = ("raft-node", "applier", "gateway-0", "transport")
+"""The actors that keep their rows longest on a short screen, unless others are in trouble."""
+STALLED_SECONDS: Final = 0.5
 
 
 def render(
-    overview: dict[str, Any], width: int, selected: Selection | None = None
+    overview: dict[str, Any], width: int, selected: Selection | None = None, height: int = 0
 ) -> RenderableType:
-    """Render the leader, the verdict, a table of the members, and one of all their actors."""
+    """Render the leader, the verdict, a table of the members, and one of their actors.
+
+    If a `height` is given that is too small for all actors, each member gets an equal share.
+    """
     if "verdict" not in overview:  # from a member of release 0.3
         overview = judged(overview)
     members = overview["members"]
     leader = next((one["name"] for one in members if one["id"] == overview["leader"]), "")
+    head = Group(
+        Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
+        header(overview),
+        table(COLUMNS, [_cells(member, _lag(member, members)) for member in members], width),
+        Text(),
+    )
+    counts = [len(member["actors"]) for member in members if member.get("actors")]
+    share = max(counts, default=0)
+    room = height - len(Console(width=width).render_lines(head)) - 1  # less the headings
+    if height and counts and sum(counts) > room:
+        share = max(1, (room - 1) // len(counts))  # less the note
     actors = [
         (
             member["name"] if position == 0 else "",
             *top.cells(actor, is_selected=(member["name"], actor["name"]) == selected),
         )
         for member in members
-        for position, actor in enumerate(member.get("actors", ()))
+        for position, actor in enumerate(_notable_actors(member, share, selected))
     ]
-    return Group(
-        Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
-        header(overview),
-        table(COLUMNS, [_cells(member, _lag(member, members)) for member in members], width),
-        Text(),
-        table((Column("member"), *top.COLUMNS), actors, width),
-    )
+    parts: list[RenderableType] = [head, table((Column("member"), *top.COLUMNS), actors, width)]
+    if hidden := sum(counts) - len(actors):
+        parts.append(Text(f"not shown: {counted(hidden, 'actor')}; use ↑↓, or --once", "dim"))
+    return Group(*parts)
+
+
+def _notable_actors(
+    member: dict[str, Any], count: int, selected: Selection | None
+) -> list[dict[str, Any]]:
+    """Return `count` of a member's actors in their usual order, the selected one among them."""
+
+    def rank(actor: dict[str, Any]) -> tuple[bool, bool, int]:
+        name = actor["name"]
+        is_stalled = max(actor["oldest_seconds"], actor["doing_seconds"]) >= STALLED_SECONDS
+        is_well = actor["state"] == "running" and not is_stalled
+        place = REQUEST_PATH.index(name) if name in REQUEST_PATH else len(REQUEST_PATH)
+        return (member["name"], name) != selected, is_well, place
+
+    actors = member.get("actors", ())
+    chosen = {actor["name"] for actor in sorted(actors, key=rank)[:count]}
+    return [actor for actor in actors if actor["name"] in chosen]
 
 
 class _Cluster:
@@ -72,8 +104,8 @@ class _Cluster:
         members = self._overview["members"]
         return [(one["name"], actor["name"]) for one in members for actor in one.get("actors", ())]
 
-    def tables(self, width: int, selected: Selection | None) -> RenderableType:
-        return render(map_strings(printable, self._overview), width, selected)
+    def tables(self, width: int, height: int, selected: Selection | None) -> RenderableType:
+        return render(map_strings(printable, self._overview), width, selected, height)
 
     def peek(self, selected: Selection) -> dict[str, Any]:
         member, actor = map(quote, selected)

@@ -33,8 +33,8 @@ class Source(Protocol):
     def actors(self) -> list[Selection]:
         """Return the rows of the table of actors."""
 
-    def tables(self, width: int, selected: Selection | None) -> RenderableType:
-        """Render the figures."""
+    def tables(self, width: int, height: int, selected: Selection | None) -> RenderableType:
+        """Render the figures, in `height` lines if possible."""
 
     def peek(self, selected: Selection) -> dict[str, Any]:
         """Read an actor's mailbox and state."""
@@ -82,7 +82,7 @@ class _Browser:
         head.append(f"q: quit  ↑↓: {name or 'actor'}  {action}  ", "dim").append(self._error, "red")
         if self._opened is not None:
             return Group(head, peek.render(self._opened, width, height - 2))
-        return Group(head, self._source.tables(width, self._selected))
+        return Group(head, self._source.tables(width, height - 1, self._selected))
 
 
 def show(source: Source) -> None:

@@ -26,32 +26,31 @@ from trouped.observe.peek import peek
 from trouped.observe.peers import PeerRates, samples
 from trouped.observe.units import duration, seconds
 
-# Columns with higher ranks are omitted first. Ranks below 5 fit into 80 characters; 120 characters
-# also fit the wait and work times.
+# Columns with higher ranks are omitted first. Ranks below 5 fit into 80 characters.
 COLUMNS: Final = (
     Column("actor", min_width=11),
     Column("state", min_width=7),
-    Column("pid", right=True, rank=4, min_width=5),
+    Column("pid", right=True, rank=6, min_width=5),
     Column("inc", right=True, rank=13),
-    Column("restarts", right=True, rank=3),
+    Column("restarts", right=True, rank=4),
     Column("mailbox", right=True),
     Column("oldest", right=True, rank=8, min_width=7),
-    Column("in/s", right=True, min_width=5),
+    Column("in/s", right=True, rank=3, min_width=5),
     Column("out/s", right=True, rank=9, min_width=5),
     Column("batch", right=True, rank=10),
     Column("wait p50", right=True, rank=11),
-    Column("wait p99", right=True, rank=5),
+    Column("wait p99", right=True, rank=1),
     Column("work p50", right=True, rank=11),
-    Column("work p99", right=True, rank=5),
+    Column("work p99", right=True, rank=1),
     Column("flush p99", right=True, rank=7),
     Column("call p99", right=True, rank=14),
     Column("busy %", right=True, rank=6),
     Column("cpu %", right=True),
-    Column("PSS MiB", right=True, rank=2),
+    Column("PSS MiB", right=True, rank=5),
     Column("dropped", right=True, rank=12),
     Column("lost", right=True, rank=12),
     Column("expired", right=True, rank=13),
-    Column("doing", rank=1, min_width=12),
+    Column("doing", rank=2, min_width=12),
 )
 
 
@@ -104,7 +103,7 @@ class _Member:
     def actors(self) -> list[Selection]:
         return [("", name) for name in self._view.actors()]
 
-    def tables(self, width: int, selected: Selection | None) -> RenderableType:
+    def tables(self, width: int, height: int, selected: Selection | None) -> RenderableType:
         rows, links, report = self._figures
         return render(rows, width, "", links, report, selected[1] if selected else "")
 
