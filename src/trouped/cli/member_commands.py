@@ -170,8 +170,10 @@ def show_tap(arguments: Arguments) -> None:
     """Run `troupectl tap`."""
 
     def show(message: dict[str, Any]) -> None:
-        line = json.dumps(message) if arguments.wants_json else printable(tap.line(message))
-        print(line, flush=True)
+        if arguments.wants_json:
+            print(json.dumps(message), flush=True)
+        else:
+            print(printable(tap.line(message, values=arguments.flags["values"])), flush=True)
 
     client = remote_client(arguments)
     if skipped := _tap_remote(arguments, show, client) if client else _tap_local(arguments, show):

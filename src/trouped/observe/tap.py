@@ -126,8 +126,8 @@ def check_names(kind: str, asked: Sequence[str], known: Sequence[str]) -> None:
             raise ObserveError(f"no {kind} {name!r}; there are {', '.join(known)}")
 
 
-def line(message: dict[str, Any]) -> str:
-    """Format a tapped message as one line."""
+def line(message: dict[str, Any], *, values: bool = False) -> str:
+    """Format a tapped message as one line. With `values`, it reads as in `peek --values`."""
     arrow, fields = {"in": "◀", "out": "▶"}.get(message["direction"], "="), message["fields"]
     head = f"{clock(message['ts'])} {arrow} {label(message, 'peer'):<11}"
     if message["direction"] == "slot":
@@ -138,6 +138,7 @@ def line(message: dict[str, Any]) -> str:
         sizes += (
             ", wait unknown" if wait is None or "from_" in fields else f", waited {duration(wait)}"
         )
-    if "members" in message or "from_" in fields:  # it is or carries a Raft message
+    has_raft_message = "members" in message or "from_" in fields
+    if "summary" in message and (values or has_raft_message):  # older releases send none
         return f"{head} {message['summary']}  {sizes}"
     return f"{head} {message['type']:<12} #{message['sequence']}  {sizes}  {json.dumps(fields)}"

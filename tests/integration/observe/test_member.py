@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import threading
 from collections.abc import Iterator
@@ -86,6 +87,20 @@ def test_a_tap_shows_a_put_pass_without_its_value(view: MemberView, client: Clie
 
     assert [message["type"] for message in seen] == ["Propose"]
     assert SECRET.decode() not in json.dumps(seen)
+
+
+def test_a_tap_with_values_prints_messages_as_peek_does(
+    view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    command = ["tap", "applier", "--values", "--type=Apply", "--limit=5"]
+    tapping = threading.Thread(target=run, args=[[*command, f"--run-dir={view.run_dir}"]])
+    tapping.start()
+    while tapping.is_alive():
+        assert put(client)
+
+    printed = capsys.readouterr().out
+    assert re.search(r"◀ raft-node +Apply \d+.*: put colour.*pa55word", printed), printed
+    assert "{" not in printed
 
 
 def test_a_tap_that_has_ended_leaves_nothing_behind(view: MemberView) -> None:
