@@ -35,6 +35,8 @@ KEY_VARIABLE: Final = "TROUPED_SANDBOX_KEY"
 """The environment variable in which `trouped sandbox` gives all its members the same secret."""
 AUDIT_SOCKET: Final = "audit"
 """With --audit-log, the socket at which the supervisor receives the gateways' lines."""
+DEMO_PREFIX: Final = "trouped-demo-"
+"""Begins the name of the folder that holds the data of all members of `trouped demo`."""
 POINTER: Final = Path("member", "run")
 SYSTEM_BASE: Final = Path("/run/trouped")
 ROOT_FILE_BYTES_MAX: Final = 64 << 10
@@ -168,6 +170,15 @@ def find_run_directory(data_dir: str | None, environ: Mapping[str, str], run_dir
         raise RunDirectoryError(f"no running member found in {shown}; name one with --data-dir")
     shown = "".join(f"\n  {_describe(directory)}" for directory in running)
     raise RunDirectoryError(f"several members run; select one with the flag shown:{shown}")
+
+
+def find_demo_member(environ: Mapping[str, str]) -> Path | None:
+    """Return a demo member's run directory, if all running members belong to that one demo."""
+    running = _running_members(bases(environ))
+    data_dirs = {Path(str(_read_root_file(one).get("data_dir", ""))): one for one in running}
+    folders = {data_dir.parent.parent for data_dir in data_dirs}  # FOLDER/m1/m1.etcd
+    is_demo = len(folders) == 1 and folders.pop().name.startswith(DEMO_PREFIX)
+    return data_dirs[min(data_dirs)] if is_demo else None
 
 
 def _running_members(searched: Sequence[Path]) -> list[Path]:

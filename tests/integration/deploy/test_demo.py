@@ -8,7 +8,9 @@ import shlex
 import signal
 import socket
 import subprocess
+import tempfile
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -21,6 +23,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import alive, distro_binary, process_tree, trouped_binary
+from trouped.transport.local.run_directory import find_run_directory
 
 pytestmark = pytest.mark.e2e
 TROUPECTL = Path(trouped_binary()).with_name("troupectl")
@@ -32,6 +35,8 @@ def demo(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     output = tmp_path / "output"
     # A member would refuse to start with this variable beside its --name.
     environ = os.environ | {"TMPDIR": str(tmp_path), "ETCD_NAME": "other"}
+    runtime = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)  # only for these members
+    environ["XDG_RUNTIME_DIR"] = runtime.name
     with output.open("wb") as file:
         command = [trouped_binary(), "demo", "--port=0"]
         process = subprocess.Popen(command, stdout=file, stderr=file, env=environ)
@@ -41,6 +46,7 @@ def demo(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     finally:
         process.kill()
         process.wait()
+        runtime.cleanup()
 
 
 @pytest.mark.long
@@ -50,6 +56,7 @@ def test_the_demo_serves_under_load_and_cleans_up(
     printed = (tmp_path / "output").read_text()
     (page,) = re.findall(r"Status page: +(http://127\.0\.0\.1:\d+/debug/actors#key=\w+)", printed)
     endpoints = re.findall(r"127\.0\.0\.1:\d+", re.findall(r"Endpoints:.*", printed)[0])
+    data_dir = re.findall(r"--data-dir (\S+)", printed)[0]
     count = pb.RangeRequest(key=b"/demo/", range_end=b"/demo0", count_only=True)
 
     with urlopen(page, timeout=30) as response:
@@ -58,6 +65,9 @@ def test_the_demo_serves_under_load_and_cleans_up(
         eventually(lambda: client.call(count, pb.RangeResponse).count > 5, "the load writes")
     for suggestion in re.findall(r"^  troupectl ((?:put|fault) .*)", printed, re.M):
         subprocess.run([TROUPECTL, *shlex.split(suggestion)], check=True, timeout=60)
+    doctor = partial(subprocess.run, [TROUPECTL, "doctor"], capture_output=True, timeout=60)
+    environ = os.environ | {"ETCD_RUN_DIR": str(find_run_directory(data_dir, {}).parent)}
+    eventually(lambda: doctor(env=environ).returncode == 0, "a plain doctor examines the demo")
     pids = process_tree(demo.pid)
     demo.send_signal(signal.SIGINT)
 

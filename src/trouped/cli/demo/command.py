@@ -27,7 +27,7 @@ from trouped.faults import injector
 from trouped.faults.demo_switches import VARIABLE, DemoSwitches
 from trouped.net.client.config import ClientConfig
 from trouped.supervisor.local.cluster import LocalClusterMember
-from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
+from trouped.transport.local.run_directory import DEMO_PREFIX, RunDirectoryError, find_run_directory
 
 MEMBERS: Final = 3
 FLAGS: Final = ("--auto-compaction-retention=10m",)
@@ -83,7 +83,7 @@ def _default_port() -> int:
 
 def _run_own_cluster(first_port: int) -> None:
     ports = [first_port] + [0] * (MEMBERS - 1)
-    with temporary_cluster("trouped-demo-", ports, FLAGS, stops_gracefully=True) as cluster:
+    with temporary_cluster(DEMO_PREFIX, ports, FLAGS, stops_gracefully=True) as cluster:
         print(f"Starting {MEMBERS} members...", flush=True)
         switches = DemoSwitches(cluster.folder / "switches")
         switches.directory.mkdir()
@@ -105,6 +105,7 @@ def _print_instructions(members: list[LocalClusterMember], folder: Path) -> None
         f"Data, logs:   {folder}\n\n"
         "Try these in another terminal:\n"
         f"  troupectl put greeting hello --endpoints {first.url}\n"
+        "  troupectl doctor\n"
         f"  troupectl top --data-dir {data_dir}\n"
         f"  troupectl fault kill raft-node --data-dir {data_dir}\n\n"
         "Press Ctrl-C to stop the members and delete their data.",

@@ -36,7 +36,7 @@ from trouped.observe.health.model import judged
 from trouped.observe.member_view import ObserveError
 from trouped.storage.fs.failures import DAMAGE_MANUAL
 from trouped.storage.fs.quarantine import recorded_quarantine
-from trouped.transport.local.run_directory import RunDirectoryError
+from trouped.transport.local.run_directory import RunDirectoryError, find_demo_member
 
 UNLIMITED_SECONDS: Final = 3600.0
 """What --command-timeout=0 stands for."""
@@ -82,7 +82,7 @@ def _ask_local_member(
     arguments: Arguments, examine: Examine, *, wants_details: bool
 ) -> tuple[Report, Report]:
     try:
-        with local_member(arguments) as view:
+        with local_member(_or_demo(arguments)) as view:
             if not can_diagnose(view):
                 raise CommandError("this command needs a member that runs trouped 0.3 or later")
             members = local_members(view)
@@ -98,6 +98,15 @@ def _ask_local_member(
             "has exited, or that waits to join, says why in its log."
         )
         return no_answer(" ".join(str(error).split()), remedy), {}
+
+
+def _or_demo(arguments: Arguments) -> Arguments:
+    """Select a member of the demo if nothing else is selected or runs. Any one sees the others."""
+    flags = arguments.flags
+    is_selected = flags["data-dir"] or flags["run-dir"] or os.environ.get("ETCD_DATA_DIR")
+    if arguments.is_remote or is_selected or not (run_dir := find_demo_member(os.environ)):
+        return arguments
+    return arguments._replace(flags=flags | {"run-dir": str(run_dir)})
 
 
 def _quarantine(arguments: Arguments) -> Finding | None:

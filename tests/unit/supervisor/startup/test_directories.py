@@ -39,6 +39,7 @@ from trouped.transport.local.run_directory import (
     bases,
     check_private,
     clean,
+    find_demo_member,
     is_living,
 )
 
@@ -242,6 +243,21 @@ def test_two_members_have_separate_run_directories_and_lookup_is_ambiguous(
         RunDirectoryError, match=r"several members run.*\n  m1 .*\n  m2 +--data-dir /"
     ):
         find_run_directory(None, {}, run_dir=str(base))
+
+
+@pytest.mark.parametrize("other", ["trouped-demo-b/m1/m1.etcd", "own/m1/m1.etcd"])
+def test_a_demo_is_found_only_while_no_other_member_runs(
+    base: Path, start: Start, other: str
+) -> None:
+    environ = {"ETCD_RUN_DIR": str(base)}
+    assert find_demo_member(environ) is None
+
+    start("trouped-demo-a/m2/m2.etcd")
+    first = start("trouped-demo-a/m1/m1.etcd")
+    assert find_demo_member(environ) == first
+
+    start(other)
+    assert find_demo_member(environ) is None
 
 
 def test_a_full_disk_does_not_keep_a_member_from_starting_nor_from_being_found(
