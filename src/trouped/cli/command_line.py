@@ -18,7 +18,7 @@ from typing import Any
 
 from trouped.cli import shared_flags as shared
 from trouped.cli.command import FILES, LOCAL_MEMBER, MEMBER, ONLY_LOCAL, Arguments, Command, Target
-from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, ETCDCTL_DESTRUCTIVE
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, ETCDCTL_DESTRUCTIVE, MEANT
 from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
 from trouped.cli.output import warn
 from trouped.cli.pflag import DASH, Option, OptionError, read_values, scan
@@ -74,6 +74,8 @@ class Parser:
             known = words if self.path else [*words, *ETCDCTL_COMMANDS]
             destructive = [one.name.split()[-1] for one in self.candidates if one.is_destructive]
             hint = _suggestion(word, known, [*destructive, *ETCDCTL_DESTRUCTIVE], self._program)
+            if word in MEANT and not self.path:
+                hint = f"Did you mean {', or '.join(MEANT[word])}?"
             raise OptionError(f"unknown command {quote(word)} for {quote(self._program)}. {hint}")
         depth = len(self.path)
         self.candidates = [one for one in self.candidates if one.name.split()[depth] == word]

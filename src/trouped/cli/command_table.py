@@ -129,7 +129,7 @@ _LOAD: Final = (
         "explain", "", "show where the slowest requests spent their time",
         "--over 200ms", "member_commands:show_explanation", flags=(
             *_SLOWEST,
-            Option("kept", "bool", False, "show the slow requests or samples that gateways kept"))),
+            Option("kept", "bool", False, "only those that gateways kept, newest first"))),
     _inspection(
         "trace", "", "print the slowest requests' timelines as JSON for ui.perfetto.dev",
         "--over 100ms --limit 3", "member_commands:show_traces", flags=_SLOWEST, formats=_JSON),
@@ -375,9 +375,23 @@ ETCDCTL_COMMANDS: Final = (
     *ETCDCTL_DESTRUCTIVE)
 """The commands for which troupectl runs etcdctl (etcdctl/delegation.py)."""
 EVERYDAY: Final = (
-    "put", "get", "del", "watch", "doctor", "top", "page", "snapshot save",
-    "peek", "break", "step", "resume", "fault", "heal")
+    "put", "get", "del", "watch", "doctor", "explain", "top", "peek", "page", "snapshot save",
+    "fault", "heal")
 """What `troupectl` shows without arguments, on one screen."""
+SPECIALIZED: Final = (
+    "trace", "tree", "edges", "events", "recorder", "state", "crash list", "snapshot salvage",
+    "snapshot rescue", "snapshot hashkv", "snapshot version", "keygen", "completion", "version",
+    "fault-matrix", "record", "replay")
+"""What `troupectl --help` only names, because it is rarely needed or another command covers it."""
+MEANT: Final = {
+    "pause": ("fault suspend ACTOR", "break ACTOR"),
+    "suspend": ("fault suspend ACTOR", "break ACTOR"),
+    "slow": ("explain", "fault slow ACTOR"),
+    "save": ("snapshot save FILE",),
+    "restore": ("snapshot restore FILE", "backup restore URL"),
+    "status": ("doctor", "endpoint status"),
+}
+"""Words that users try as commands, and what they mean. The nearest spelling would mislead."""
 # fmt: on
 
 SECTIONS: Final = {

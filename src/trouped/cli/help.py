@@ -9,7 +9,7 @@ from typing import Final
 from trouped import __version__
 from trouped.cli.command import Arguments, Command
 from trouped.cli.command_line import Parser
-from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, EVERYDAY, SECTIONS
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, EVERYDAY, SECTIONS, SPECIALIZED
 from trouped.cli.pflag import Option
 
 COLUMNS: Final = 80
@@ -43,15 +43,22 @@ def everyday() -> str:
 
 
 def overview(commands: Sequence[Command]) -> str:
-    """List these commands by section."""
+    """List these commands by section. In the list of all, the specialized ones are only named."""
+    described = [one for one in commands if commands != COMMANDS or one.name not in SPECIALIZED]
     parts = ["usage: troupectl COMMAND [flags]\n       troupectl --version"]
     for title, section in SECTIONS.items():
-        if lines := [_entry(one.name, one.summary, 20) for one in section if one in commands]:
+        if lines := [_entry(one.name, one.summary, 20) for one in section if one in described]:
             parts.append("\n".join([f"{title}:", *lines]))
     if commands == COMMANDS:
-        names = fill(", ".join(sorted(ETCDCTL_COMMANDS)), COLUMNS - 2, break_on_hyphens=False)
-        parts.append(f"Passed to etcdctl, if it is installed:\n{names}".replace("\n", "\n  "))
+        parts.append(_names("For special cases:", SPECIALIZED))
+        parts.append(_names("Passed to etcdctl, if it is installed:", sorted(ETCDCTL_COMMANDS)))
     return "\n\n".join([*parts, "troupectl COMMAND --help shows its flags and an example."])
+
+
+def _names(title: str, names: Sequence[str]) -> str:
+    joined = ", ".join(name.replace(" ", "_") for name in names)  # no line ends within a name
+    lines = fill(joined, COLUMNS - 2, break_on_hyphens=False).replace("_", " ")
+    return f"{title}\n{lines}".replace("\n", "\n  ")
 
 
 def command_help(command: Command) -> str:

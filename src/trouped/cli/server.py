@@ -79,6 +79,11 @@ def _help(words: list[str]) -> int:
 def _suggestion(word: str) -> str:
     from difflib import get_close_matches
 
+    from trouped.cli import command_table
+
+    first_words = (command.name.split()[0] for command in command_table.COMMANDS)
+    if word in (*first_words, *command_table.ETCDCTL_COMMANDS):
+        return f"Did you mean troupectl {word}?"
     near = get_close_matches(word, COMMANDS, n=1)
     return f"Did you mean {near[0]}?" if near else ""
 

@@ -63,7 +63,9 @@ def commands(path):
     """Yield each command below `path` with its help, and what its options make of NUMBERS."""
     text, parsers = help_of(path)
     if "COMMAND" in text.partition("\n")[0]:
-        for name in re.findall(r"^ {2,4}([a-z]+(?: [a-z]+)?)  ", text, re.MULTILINE):
+        described = re.findall(r"^ {2,4}([a-z]+(?: [a-z]+)?)  ", text, re.MULTILINE)
+        only_named = text.partition("For special cases:\n")[2].partition("\n\n")[0]
+        for name in [*described, *filter(None, only_named.split(","))]:
             yield from commands([*path, *name.split()])
         return
     numbers = []

@@ -13,7 +13,7 @@ import pytest
 from trouped.cli import shared_flags
 from trouped.cli.command import Arguments
 from trouped.cli.command_line import Parser
-from trouped.cli.command_table import COMMANDS
+from trouped.cli.command_table import COMMANDS, ETCDCTL_COMMANDS, MEANT, SPECIALIZED
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.pflag import OptionError
@@ -115,6 +115,9 @@ def test_a_bad_variable_is_named_only_where_it_applies() -> None:
         ("fault kil applier", 2, 'unknown verb "kil". See troupectl fault --help'),
         ("fault hael", 2, "Did you mean heal?"),
         ("membr list", 2, "Did you mean member?"),
+        ("pause applier", 2, "Did you mean fault suspend ACTOR, or break ACTOR?"),
+        ("slow", 2, "Did you mean explain, or fault slow ACTOR?"),
+        ("restore a.db", 2, "Did you mean snapshot restore FILE, or backup restore URL?"),
         ("help gte", 2, "Did you mean get?"),
         ("tap applier --values --endpoints unix:a", 1, "tap --values does not take --endpoints"),
         ("fault crash lessor --at-start --endpoints unix:a", 1, "fault --at-start does not take"),
@@ -153,6 +156,20 @@ def test_help_command_equals_the_flag(name: str, capsys) -> None:
 
     assert run(["help", *name.split()]) == 0
     assert capsys.readouterr() == expected
+
+
+def test_suggestions_are_valid_command_lines() -> None:
+    for line in chain(*MEANT.values()):
+        assert line.split()[0] in ETCDCTL_COMMANDS or parse(line).command
+
+
+def test_help_names_every_command_and_describes_all_but_the_specialized(capsys) -> None:
+    assert run(["--help"]) == 0
+
+    described, _, rest = capsys.readouterr().out.partition("For special cases:")
+    named = {name.strip() for name in rest.partition("\n\n")[0].split(",")}
+    assert named == set(SPECIALIZED)
+    assert {one.name for one in COMMANDS if f"\n  {one.name}  " not in described} == named
 
 
 def test_default_endpoint_is_used_only_if_no_member_is_selected_or_running(

@@ -102,7 +102,15 @@ def test_member_starts_and_restarts_actors_despite_shadowing_packages(directory:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize(
-    ("typo", "meant"), [("dmeo", "demo"), ("grpc-prxy", "grpc-proxy"), ("gateway strat", "start")]
+    ("typo", "meant"),
+    [
+        ("dmeo", "demo"),
+        ("grpc-prxy", "grpc-proxy"),
+        ("gateway strat", "start"),
+        ("doctor", "troupectl doctor"),
+        ("help snapshot", "troupectl snapshot"),
+        ("member list", "troupectl member"),
+    ],
 )
 def test_trouped_suggests_the_nearest_command(typo: str, meant: str) -> None:
     command = [BIN / "trouped", *typo.split()]

@@ -115,5 +115,6 @@ def test_the_everyday_commands_fit_a_screen(capsys):
     assert run([]) == 2
 
     lines = capsys.readouterr().err.splitlines()
+    assert any(line.startswith("  explain ") for line in lines)
     assert len(lines) <= 22
     assert max(map(len, lines)) <= 80
