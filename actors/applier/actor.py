@@ -56,6 +56,7 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.claims import DeletedError
 from trouped.storage.fs.failures import DISK_ERRORS, retry_while_disk_full
 from trouped.transport.local.context import ActorContext
+from trouped.transport.local.control import Handler
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
@@ -141,6 +142,10 @@ class Applier(Actor):
             "compact_revision": self._machine.compact_revision,
             "waiting": len(self._waiting),
         }
+
+    def control_verbs(self) -> dict[str, Handler]:
+        """Add the control command of `troupectl explain KEY`."""
+        return {"key": lambda request: self._publisher.report_leases(request)}
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -411,6 +416,7 @@ class Applier(Actor):
         self._maintenance.attach(self._store, self._machine)
 
     def _publish_loaded_state(self) -> None:
+        self._publisher.ended_leases.complete_after = self._machine.revision
         self._publisher.publish_state(self._machine)
         self._maintenance.publish_pruned_revision()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from trouped.actors.applier.ended_leases import EndedLeases
 from trouped.actors.applier.watch_feed import WatchFeed
 from trouped.actors.messages import Applied, AppliedTo, LeaseFacts
 from trouped.actors.metrics.layout import ApplierMetric
@@ -39,6 +40,7 @@ class Publisher:
         self.unreported_bytes = 0
         """The size of the entries that have been executed since the last AppliedTo."""
         self._lease_counts = LeaseCounts(actor.shm, actor.name)
+        self.ended_leases = EndedLeases(actor.log)
 
     def add_gateway(self, gateway: str, session: int) -> None:
         """Route the results of `session` to a gateway, in place of its previous session."""
@@ -60,8 +62,10 @@ class Publisher:
             self._shared.revision = self._revision = revision
             self._shared.applied_index = index
         else:  # other requests may change any state, and watchers must read it
-            self.publish_state(machine)
             rows, facts = [], machine.take_lease_facts()
+            if facts:  # first, because `report_leases` vouches for the published revision
+                self.ended_leases.add(machine.take_ended_leases(), facts, revision)
+            self.publish_state(machine)
         for gateway, feed in self._gateways.items():
             if gateway in answers or feed.gateway.subscribed:
                 own, events = answers.get(gateway, []), feed.admit(rows, previous, revision)
@@ -73,6 +77,10 @@ class Publisher:
         if self.unreported_bytes >= UNREPORTED_BYTES_MAX:
             self._send_applied_to(index)
         self._shared.requests += len(ops)
+
+    def report_leases(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Answer the control command `key` with the ends of leases. Any thread may call this."""
+        return self.ended_leases.report(request["leases"], self._revision)
 
     def report_next_commit(self) -> None:
         """Have the raft node told of the next commit at once, as a configuration change needs."""

@@ -23,6 +23,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from trouped.actors.gateway import key_clients
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.timers import Timers
 from trouped.actors.gateway.wiring import Components, open_database, wire
@@ -342,6 +343,7 @@ class Gateway(LoopActor):
             "slow-calls": lambda _: self._resources.slow_requests.recent_calls(),
             "traces": lambda _: self._serving.traces.listing() if self._serving else {},
             "hot": self._hot,
+            "key": self._key_clients,
             "refuse": self._ask_refuse,
             "vitals": lambda _: self._serving.vitals.read(env.monotonic()) if self._serving else {},
             "client-fault": self._order_client_fault,
@@ -350,6 +352,10 @@ class Gateway(LoopActor):
     def _hot(self, _: dict[str, Any]) -> dict[str, Any]:
         serving = self._serving
         return serving.hot.report() | {"queued": serving.vitals.queued()} if serving else {}
+
+    def _key_clients(self, request: dict[str, Any]) -> dict[str, Any]:
+        serving = self._serving
+        return key_clients.report(serving, self._resources.timeouts, request) if serving else {}
 
     def _order_client_fault(self, request: dict[str, Any]) -> dict[str, Any]:
         if self._serving is None:

@@ -27,6 +27,7 @@ from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota, in_flight_room
 from trouped.actors.gateway.kv.reads import Reads, Serve
+from trouped.actors.gateway.kv.recent_renewals import RecentRenewals
 from trouped.actors.gateway.kv.write_queue import QUEUE_BYTES_MAX, Receiver
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import LeaseAsk, Propose, ReadIndex
@@ -90,6 +91,7 @@ class LocalDispatcher:
         reader: Reader,
         schedule_reads: Callable[[], None],
         deliver_deferred: Callable[[int, bytes, Receiver, Deferred], None],
+        renewals: RecentRenewals,
     ) -> None:
         actor, status, timeouts = resources.actor, resources.status, resources.timeouts
         config = actor.context.config
@@ -155,6 +157,7 @@ class LocalDispatcher:
             granted_ttl=self._granted_ttl,
             when_current=self._read_leases_sum,
             min_ttl=min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms),
+            recent=renewals,
         )
         self.member_changes = self._make_member_changes(timeout)
         self.transfers = Transfers(

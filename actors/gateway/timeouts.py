@@ -17,6 +17,7 @@ The module also decides when to end the streams that require a leader: after thr
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final
 
 from trouped.actors.shared.member_status import SharedMemberStatus
@@ -29,6 +30,7 @@ from trouped.kv.errors import (
 )
 
 NO_LEADER_TIMEOUTS: Final = 3
+PERIODS_KEPT: Final = 64
 
 
 class Timeouts:
@@ -44,10 +46,13 @@ class Timeouts:
         self._leader = status.leader
         self._elected_at = 0.0
         self._led_at: float | None = None
+        self._leaderless: deque[tuple[float, float]] = deque(maxlen=PERIODS_KEPT)
 
     def check_leader(self, now: float) -> None:
         """Record the current leader. Call this on each tick, and when the leader has changed."""
         leader = self._status.leader
+        if leader and not self._leader and self._led_at is not None:
+            self._leaderless.append((self._led_at, now))
         if leader or self._leader or self._led_at is None:  # the last call may be a rest ago
             self._led_at = now
         if leader and leader != self._leader:
@@ -61,6 +66,11 @@ class Timeouts:
         """
         limit = NO_LEADER_TIMEOUTS * self._election_timeout
         return self._led_at is not None and now - self._led_at >= limit
+
+    def leaderless_periods(self, now: float) -> list[tuple[float, float]]:
+        """Return the start and end of the latest times without a leader. Any thread may call it."""
+        current = [] if self._leader or self._led_at is None else [(self._led_at, now)]
+        return [*self._leaderless, *current]
 
     def of_proposal(self, start: float) -> Status:
         """Return the error for a proposal that was made at `start` and has timed out."""

@@ -20,6 +20,7 @@ from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
+from trouped.actors.gateway.kv.recent_renewals import RecentRenewals
 from trouped.actors.gateway.open_calls import OpenCalls
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
@@ -84,6 +85,7 @@ class Components:
     open_calls: OpenCalls
     traces: TracedCalls
     hot: HotSampler
+    renewals: RecentRenewals
     vitals: GatewayVitals
     client_faults: ClientFaults | None
     request_times: RequestTimes
@@ -122,12 +124,13 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
     config = actor.context.config
     reader.keep_scan_connection()
     status.refresh(reader)
-    local = LocalDispatcher(resources, reader, schedule_reads, deliver_deferred)
+    hot = HotSampler(resources.guard, actor.loop)
+    renewals = RecentRenewals(hot.user_of, env.monotonic)
+    local = LocalDispatcher(resources, reader, schedule_reads, deliver_deferred, renewals)
     migration = _migration(resources, local)
     backend = GatewayBackend(resources, local, migration or local)
     passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
     audit = _audit(resources, reader)
-    hot = HotSampler(resources.guard, actor.loop)
     errors = ClientErrors(hot.client_of)
     on_denied = audit.calls.watch_denied if audit else lambda *_: None
     watches = WatchServices(resources, backend, subscribe_soon, on_denied, errors.add)
@@ -165,6 +168,7 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
         traces=TracedCalls(actor, router),
         client_faults=faults,
         hot=hot,
+        renewals=renewals,
         vitals=GatewayVitals(
             status,
             counted,
@@ -254,6 +258,7 @@ def _router(
         audit.calls.intercept if audit else None,
         # Counts requests as they arrive, whether or not they succeed.
         hot.intercept,
+        hot.writes.intercept,
         # Before any step that can hold a call back.
         open_calls.intercept,
         # Before anything takes effect, here or at a migration's source.

@@ -17,11 +17,14 @@ from functools import cached_property
 from typing import Any, Final
 
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.egress import Egress
 from trouped.base.detail import Detail
 from trouped.base.redaction import redact_bytes
 from trouped.environment import env
-from trouped.observe.cluster.queries import KEEP, MemberQueries, Privilege
+from trouped.kv.errors import CORRUPT
+from trouped.observe.cluster.queries import KEEP, OF_KEY, MemberQueries, Privilege
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.policy.egress import Outlet
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.debug_relay import Reply
@@ -52,6 +55,10 @@ class DebugService:
         view = MemberView(self._context.run_dir, self._shm)
         return MemberQueries(view, fault=inject_relayed, watch_alarm=watch_alarm)
 
+    @cached_property
+    def _egress(self) -> Egress:
+        return Egress(self._shm, self._context.data_dir)
+
     def serve(self, body: bytes, reply: Reply) -> None:
         """Start to answer one query. Runs on the actor's thread, and does not block."""
         try:
@@ -63,6 +70,8 @@ class DebugService:
             is_admitted = request["privilege"] >= (required := self._required_privilege())
             if not (is_admitted or self._context.config.unsafe_debug_on_metrics_urls):
                 raise ObserveError(_REFUSALS[required])
+            if query in OF_KEY and not self._egress.allows(Outlet.KEY_NAMES):
+                raise ObserveError(CORRUPT.text)
             detail = Detail.KEYS if is_admitted and request.get("detail") else Detail.NONE
             self._start(self._queries, query, arguments, detail, reply)
         except ObserveError as error:

@@ -1,6 +1,7 @@
 """The debug routes that show the names of keys.
 
-    /debug/actors/keys.json   whether this URL serves the other two
+    /debug/actors/keys.json   whether this URL serves the others
+    /debug/actors/key.json?key=.. or ?lease=HEX   `troupectl explain KEY`, from all members
     /debug/actors/hot.json    the most requested keys and the busiest clients
     /debug/actors/usage?prefix=..&separator=..&depth=..&limit=..   space by prefix
 
@@ -22,18 +23,23 @@ from urllib.parse import parse_qsl
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, format_event, report_failure
 from trouped.actors.runtime.usage_process import UsageProcess
+from trouped.base.detail import Detail
 from trouped.base.page_address import PATH
 from trouped.environment import env
 from trouped.kv.errors import CORRUPT
 from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
+from trouped.observe.cluster.members import Members
+from trouped.observe.cluster.queries import MemberQueries, Privilege
 from trouped.observe.hot import hot
+from trouped.observe.keys import facts
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.policy.egress import Outlet
 from trouped.storage.usage.prefixes import Query
 
 MEASUREMENTS_MAX: Final = 2
 """The most usage requests that one gateway serves at once. Each takes a process."""
+EXPLANATIONS_MAX: Final = 16
 _HEADERS: Final = (("Cache-Control", "no-store"), *NO_SNIFFING)
 
 
@@ -52,12 +58,15 @@ class KeyRoutes:
         self._thread = env.executor("hot")
         self._awaiting_hot: list[Request] = []
         self._measurements: set[_Measurement] = set()
+        self._explainers = env.executor("explain", 2)
+        self._explanations = 0  # waiting or running
 
     def add_to(self, routes: HttpRoutes, *, on_metrics_url: bool) -> None:
         """Register the routes, or on a metrics URL their refusal."""
         refusal = _json({"error": "key names are served only on client URLs"}, 404)
         routes.add(f"{PATH}/keys.json", lambda _: _json({"served": not on_metrics_url}))
-        for name, handler in (("hot.json", self._hot), ("usage", self._usage)):
+        handlers = {"hot.json": self._hot, "usage": self._usage, "key.json": self._key}
+        for name, handler in handlers.items():
             routes.add(f"{PATH}/{name}", (lambda _: refusal) if on_metrics_url else handler, "GET")
 
     def _hot(self, request: Request) -> None:
@@ -81,6 +90,36 @@ class KeyRoutes:
         requests, self._awaiting_hot = self._awaiting_hot, []
         for request in requests:
             request.reply(done.result())
+
+    def _key(self, request: Request) -> Response | None:
+        try:
+            key, lease = _parse_subject(request.query_string)
+        except ValueError as error:
+            return _json({"error": str(error)}, 400)
+        if not self._gate.allows(Outlet.KEY_NAMES):
+            return _json({"error": CORRUPT.text}, 503)
+        if self._explanations >= EXPLANATIONS_MAX:
+            return _json({"error": "too many concurrent debug requests"}, 503)
+        self._explanations += 1
+        work = self._explainers.submit(self._explain, key, lease, Privilege(request.privilege))
+        work.add_done_callback(
+            lambda done: self._loop.call_soon_threadsafe(self._reply_key, request, done)
+        )
+        return None
+
+    def _explain(self, key: bytes, lease: int, privilege: Privilege) -> Response:
+        try:
+            view = self._view = self._view or MemberView(self._run_dir)
+            members = Members(view, MemberQueries(view), privilege, Detail.KEYS)
+            return _json(facts.explain(members, key, lease))
+        except ObserveError as error:
+            return _json({"error": str(error)}, 503)
+        except Exception as error:  # noqa: BLE001 - no state has changed, so serving can go on
+            return _json({"error": report_failure(error)}, 500)
+
+    def _reply_key(self, request: Request, done: Future[Response]) -> None:
+        self._explanations -= 1
+        request.reply(done.result())
 
     def _usage(self, request: Request) -> Response | None:
         try:
@@ -145,6 +184,16 @@ class _Measurement:
             self._loop.remove_reader(self._process.descriptor)
             self._process.close()
             self._request.end()
+
+
+def _parse_subject(text: str) -> tuple[bytes, int]:
+    """Parse the key and the lease of a request for key.json. Raises ValueError."""
+    fields = dict(parse_qsl(text, keep_blank_values=True, encoding="latin-1"))
+    key, lease = fields.get("key", "").encode("latin-1"), facts.parse_lease(fields.get("lease", ""))
+    if "lease" in fields and not lease:
+        raise ValueError(f"the lease must be an ID in hexadecimal, not {fields['lease'][:40]!r}")
+    facts.check(key, lease)
+    return key, lease
 
 
 def _parse_query(text: str) -> Query:

@@ -7,7 +7,8 @@ Each method is sampled by itself, so that a flood of writes does not hide the re
 
 A sample is only the call and its raw request. Samples are parsed and counted together, on the
 sampler's tick or once they take PENDING_BYTES_MAX. Requests are counted whether or not they
-succeed. The sampler's timer runs only while there are requests.
+succeed. The sampler's timer runs only while there are requests. recent_writes.py follows the
+sampled writes to their responses.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
 
+from trouped.actors.gateway.kv.recent_writes import RecentWrites
 from trouped.api.auth.authenticator import Authenticator
 from trouped.base.key_names import NAME_BYTES_MAX
 from trouped.environment import Random, env
@@ -106,6 +108,7 @@ class HotSampler:
         self._guard = guard
         self._loop = loop
         self._counts = HotCounts(loop.time())
+        self.writes = RecentWrites(self.user_of, env.monotonic)
         self._is_ticking = False
         self._random = env.fast_random()
         self._paces: list[_Pace] = []
@@ -120,6 +123,7 @@ class HotSampler:
             return handler
         pace = _Pace(rpc, self._random)
         self._paces.append(pace)
+        follow = self.writes.follower(rpc)
 
         def handle(call: Call, data: bytes) -> None:
             if pace.skip:
@@ -131,6 +135,8 @@ class HotSampler:
                 pace.calls.append(call)
                 pace.requests.append(data)
                 pace.room -= len(data) + CALL_BYTES
+                if follow is not None:
+                    follow(call, data, pace.weight)
                 if pace.weight > 1:
                     pace.draw_gap()
                 if pace.room < 0:
@@ -196,6 +202,8 @@ class HotSampler:
         for pace in self._paces:
             if pace.calls:
                 self._count(pace)
+            if pace.weight > 1 and pace.rpc.writes:
+                self.writes.sampled_at = env.monotonic()
         self._older, self._new = self._new, []
         if now - self._adapted_at >= 1:
             for pace in self._paces:
@@ -210,7 +218,11 @@ class HotSampler:
 
     def client_of(self, call: Call) -> tuple[str, str]:
         """Return the user and the host by which reports name a call's client."""
-        return self._user(call) if self._guard.on else "", _host(call.peer)
+        return self.user_of(call), _host(call.peer)
+
+    def user_of(self, call: Call) -> str:
+        """Return the user of a call, which is empty without authentication."""
+        return self._user(call) if self._guard.on else ""
 
     def _user(self, call: Any) -> str:
         caller = self._guard.known(call) if call.identity is None else call.identity.caller

@@ -24,6 +24,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from trouped.actors.gateway.kv.reads import Serve
+from trouped.actors.gateway.kv.recent_renewals import RecentRenewals
 from trouped.actors.messages import LeaseAsk, LeaseKind
 from trouped.actors.runtime import failpoints
 from trouped.api.backend import LeaseAnswer, T
@@ -106,6 +107,7 @@ class LeaseCalls:
         granted_ttl: Callable[[int], int],
         when_current: Callable[[Callable[[int | None], None]], None],
         min_ttl: int,
+        recent: RecentRenewals,
     ) -> None:
         """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer.
 
@@ -113,6 +115,7 @@ class LeaseCalls:
         database. `when_current(done)` passes `done` the leases' checksum from a linearizable read.
         """
         self._clock = clock
+        self._recent = recent
         self._granted_ttl = granted_ttl
         self._when_current = when_current
         self._freshness = renewals.Freshness(min_ttl)
@@ -143,6 +146,7 @@ class LeaseCalls:
         self._waiting += 1
         request = _Request(self, self._next_id, kind, lease, answer, token)
         if kind == LeaseKind.RENEW:
+            self._recent.asked(answer.call, lease)
             last, new = self._last.get(answer), renewals.Renewal(lease, self._clock())
             request.renewal = self._last[answer] = new
             if last is not None and self._may_hold(last, new):
@@ -217,6 +221,7 @@ class LeaseCalls:
                 self._waiting -= 1
                 if request.renewal is not None:
                     request.renewal.answered_at, request.renewal.ttl = now, left
+                    self._recent.renewed(request.answer.call, request.lease)
                 try:
                     request.answer.responded(request.token, left)
                 except Exception as error:  # noqa: BLE001

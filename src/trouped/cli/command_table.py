@@ -126,8 +126,8 @@ _LOAD: Final = (
         "page", "", "print the status page's URL, with a local member's fault key",
         "--data-dir m1.etcd", "member_commands:show_page"),
     _inspection(
-        "explain", "", "show where the slowest requests spent their time",
-        "--over 200ms", "member_commands:show_explanation", flags=(
+        "explain", "[KEY]", "explain a key, lock or lease ID; without one, the slowest requests",
+        "/jobs/lock", "tools.explain_key:run", flags=(
             *_SLOWEST,
             Option("kept", "bool", False, "only those that gateways kept, newest first"))),
     _inspection(

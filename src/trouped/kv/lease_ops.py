@@ -20,9 +20,10 @@ events to the lessor after the database transaction has committed.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -35,6 +36,9 @@ from trouped.kv.writer import HistoryWriter
 
 TTL_MAX: Final = 9_000_000_000
 """The longest TTL that a lease can be granted, in seconds (etcd's MaxLeaseTTL)."""
+
+ENDED_MAX: Final = 4096
+"""How many ended leases are remembered."""
 
 LEASE_OPS: Final = frozenset(
     (Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT)
@@ -56,6 +60,17 @@ LeaseFact: TypeAlias = tuple[int, int, int, int]
 """An event for the lessor: (LeaseEvent, lease id, seconds, index of the granting entry)."""
 
 
+class EndedLease(NamedTuple):
+    """A lease that has expired or been revoked, which deleted `keys` keys at `revision`."""
+
+    id: int
+    granted_index: int
+    ttl: int
+    has_expired: bool
+    keys: int
+    revision: int
+
+
 def encode_expiry(term: int, lease_id: int, granted_index: int) -> bytes:
     """Encode a LEASE_EXPIRE request. `term` is the term of the leader that proposes it."""
     data: bytes = msgpack.packb((term, lease_id, granted_index))
@@ -74,12 +89,19 @@ def encode_checkpoints(term: int, checkpoints: Sequence[tuple[int, int, int]]) -
 class Leases:
     """Applies lease requests to a store, and collects the resulting events for the lessor."""
 
-    __slots__ = ("_store", "_writer", "facts")
+    __slots__ = ("_ended", "_store", "_writer", "facts")
 
     def __init__(self, store: Store, writer: HistoryWriter) -> None:
         self._store = store
         self._writer = writer
         self.facts: list[LeaseFact] = []
+        self._ended: deque[EndedLease] = deque(maxlen=ENDED_MAX)  # only the applier takes them
+
+    def take_ended(self) -> list[EndedLease]:
+        """Return and clear the latest leases that have ended since the last call, in order."""
+        ended = list(self._ended)
+        self._ended.clear()
+        return ended
 
     def take_facts(self) -> list[LeaseFact]:
         """Return and clear the lease events since the last call, in order."""
@@ -94,11 +116,13 @@ class Leases:
             lease = self._store.lease(LeaseRevokeRequest.FromString(data).ID)
             if lease is None:
                 raise EtcdError(LEASE_NOT_FOUND)
-            return self._revoke(lease, progress)
+            return self._revoke(lease, progress, has_expired=False)
         if op == Op.LEASE_EXPIRE:
             term, lease_id, granted_index = msgpack.unpackb(data)[:3]
             lease = self._fenced(term, lease_id, granted_index, progress)
-            return progress.revision if lease is None else self._revoke(lease, progress)
+            if lease is None:
+                return progress.revision
+            return self._revoke(lease, progress, has_expired=True)
         term, checkpoints = msgpack.unpackb(data)[:2]
         for lease_id, granted_index, seconds in checkpoints:
             lease = self._fenced(term, lease_id, granted_index, progress)
@@ -133,7 +157,7 @@ class Leases:
         body = LeaseGrantResponse(ID=lease.id, TTL=lease.ttl).SerializeToString()
         return progress.revision, body
 
-    def _revoke(self, lease: Lease, progress: Progress) -> Result:
+    def _revoke(self, lease: Lease, progress: Progress, *, has_expired: bool) -> Result:
         writer = self._writer
         writer.sync()
         count = self._store.count_lease_keys(lease.id)
@@ -146,6 +170,11 @@ class Leases:
         progress.revision = writer.revision
         self._store.delete_lease(lease.id)
         self.facts.append((LeaseEvent.REVOKED, lease.id, 0, lease.granted_index))
+        self._ended.append(
+            EndedLease(
+                lease.id, lease.granted_index, lease.ttl, has_expired, count, writer.revision
+            )
+        )
         return progress.revision
 
     def _checkpoint(self, lease: Lease, seconds: int) -> None:

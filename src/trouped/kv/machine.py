@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from trouped.kv.auth.state import LeaseKey
     from trouped.kv.batch import Caller
     from trouped.kv.cluster import Member
-    from trouped.kv.lease_ops import LeaseFact
+    from trouped.kv.lease_ops import EndedLease, LeaseFact
     from trouped.kv.store import HistoryRow, Session
     from trouped.kv.v2.rows import Rows
     from trouped.kv.v2.tree import Tree
@@ -234,6 +234,10 @@ class Machine:
         Send them to the lessor actor only after the database transaction has committed.
         """
         return self._leases.take_facts()
+
+    def take_ended_leases(self) -> list[EndedLease]:
+        """Return and clear the leases that have expired or been revoked since the last call."""
+        return self._leases.take_ended()
 
     # --- entries ----------------------------------------------------------------------------------
 

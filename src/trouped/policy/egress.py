@@ -61,7 +61,7 @@ class Outlet(Enum):
     """Users and roles, and the results of changes to them."""
     V2 = auto()
     KEY_NAMES = auto()
-    """The report of `troupectl usage`."""
+    """The reports of `troupectl usage` and `troupectl explain KEY`."""
     BACKUP = auto()
     """`snapshot save`."""
     RAFT_SNAPSHOT = auto()

@@ -56,7 +56,7 @@ HTTP = {
         *(("POST", "/v3/kv/txn", json.dumps(one)) for one in READ_ONLY_TXNS),
     ],
     Outlet.V2: [("GET", "/v2/keys/"), ("PUT", "/v2/keys/a?value=1")],
-    Outlet.KEY_NAMES: [("GET", f"{PATH}/usage")],
+    Outlet.KEY_NAMES: [("GET", f"{PATH}/usage"), ("GET", f"{PATH}/key.json?key=a")],
 }
 WITHOUT_A_REQUEST = {Outlet.EVENTS, Outlet.ARCHIVE, Outlet.RAFT_SNAPSHOT}
 

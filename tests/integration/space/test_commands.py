@@ -161,7 +161,9 @@ def test_bad_parameters_are_refused(site: Site, query: str) -> None:
     assert request(f"{site.url}/debug/actors/usage?{query}")[0] == 400
 
 
-@pytest.mark.parametrize("route", ["usage", "hot.json", "%68ot.json", "state/gateway-0.json"])
+@pytest.mark.parametrize(
+    "route", ["usage", "hot.json", "%68ot.json", "key.json?key=/app/jobs/1", "state/gateway-0.json"]
+)
 def test_metrics_url_names_no_key(site: Site, route: str) -> None:
     status, body = request(f"{site.metrics_url}/debug/actors/{route}")
 

@@ -110,10 +110,14 @@ def test_usage_of_many_keys_is_exact_and_small(
 def tracking_seconds(method: str, data: bytes, rate: float) -> float:
     """Return the CPU time that the sampler adds to a request, at `rate` requests a second."""
     loop = uvloop.new_event_loop()
-    plain: Any = lambda call, data: None  # noqa: E731
+
+    def plain(call: Any, data: bytes) -> None:
+        if call.on_end is not None:
+            call.on_end(b"", "")
+
     sampler = HotSampler(Authenticator(tokens_of("simple", 300), by_certificate=False), loop)
     sampled = sampler.intercept(RPCS[method], plain)
-    call, count = type("Call", (), {"peer": "127.0.0.1:1"}), int(rate / 10)
+    call, count = type("Call", (), {"peer": "127.0.0.1:1", "on_end": None}), int(rate / 10)
     spent = {plain: 0.0, sampled: 0.0}
 
     def burst(handler: Any) -> None:

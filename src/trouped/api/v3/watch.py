@@ -209,6 +209,11 @@ class WatchStream:
         """The number of watchers on this stream. Any thread may read it."""
         return len(self._watchers)
 
+    def watchers_of(self, key: bytes) -> int:
+        """Return how many of the stream's watchers cover a key. Any thread may call this."""
+        watchers = filter(None, list(self._watchers.values()))
+        return sum(one.key <= key and (one.end is None or key < one.end) for one in watchers)
+
     @property
     def client(self) -> str:
         """The client's address, by which reports of slow watchers name it."""

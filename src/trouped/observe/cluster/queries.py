@@ -10,6 +10,7 @@ from typing import Any, Final
 from trouped.base.detail import Detail
 from trouped.observe import call_traces, crash, explain, peek, recorder, state, tap
 from trouped.observe.activity import Activity
+from trouped.observe.keys import queries as key_queries
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError
 
@@ -17,6 +18,11 @@ TAP_SECONDS: Final = 1.0
 TAP_MESSAGES: Final = 100
 KEEP: Final = "keep"
 """The query that asks for `Activity.keep`. It reveals nothing and gets no answer."""
+OF_KEY: Final[dict[str, Callable[..., Any]]] = {
+    "key-stored": key_queries.stored,
+    "key-remembered": key_queries.remembered,
+}
+"""The queries that name keys and their clients."""
 
 
 class Privilege(IntEnum):
@@ -54,6 +60,10 @@ class MemberQueries:
         try:
             if query in self._of_member:
                 return self._of_member[query](**arguments)
+            if query in OF_KEY:
+                if detail < Detail.KEYS:
+                    raise ObserveError("this client may not see the names of keys")
+                return OF_KEY[query](self._view, **arguments)
             if query == "traced":
                 return call_traces.traced(self._view, detail)
             if query == "crashes":

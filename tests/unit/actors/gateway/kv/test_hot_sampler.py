@@ -31,6 +31,8 @@ class Gateway:
 
     def _handle(self, call: Any, data: bytes) -> None:
         self.handled += 1
+        if call.on_end is not None:
+            call.on_end(b"", "refused")
 
     def time(self) -> float:
         return self.now
@@ -46,7 +48,7 @@ class Gateway:
                 timer()
 
     def send(self, method: str, data: bytes, peer: str = "10.0.0.1:5000") -> None:
-        self.handlers[f"KV/{method}"](SimpleNamespace(peer=peer), data)
+        self.handlers[f"KV/{method}"](SimpleNamespace(peer=peer, on_end=None), data)
 
     def put(self, key: bytes, peer: str = "10.0.0.1:5000") -> None:
         self.send("Put", pb.PutRequest(key=key).SerializeToString(), peer)

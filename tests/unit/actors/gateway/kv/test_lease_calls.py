@@ -10,6 +10,7 @@ import pytest
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.kv import lease_calls
 from trouped.actors.gateway.kv.lease_calls import BATCH_MAX, LeaseCalls
+from trouped.actors.gateway.kv.recent_renewals import RecentRenewals
 from trouped.actors.messages import LeaseAsk, LeaseKind
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.policy.lease_expiry import AGAIN, UNKNOWN
@@ -62,6 +63,7 @@ class Harness:
             clock=lambda: self.now,
             when_current=lambda done: self.when_current(done),
             min_ttl=2,
+            recent=RecentRenewals(lambda call: "", lambda: self.now),
             granted_ttl=lambda lease: self.ttl,
         )
         self.asker = Asker()

@@ -1,0 +1,36 @@
+"""What a gateway knows about the clients of a key and of leases, for `troupectl explain KEY`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from trouped.environment import env
+
+if TYPE_CHECKING:
+    from trouped.actors.gateway.timeouts import Timeouts
+    from trouped.actors.gateway.wiring import Components
+
+WATCHING_CLIENTS_MAX: Final = 20
+
+
+def report(serving: Components, timeouts: Timeouts, request: dict[str, Any]) -> dict[str, Any]:
+    """Answer the control command `key`. It only reads, so the control thread may call it."""
+    key, leases, now = bytes.fromhex(request["key"]), request["leases"], env.monotonic()
+    watchers: Counter[tuple[str, str]] = Counter()
+    for stream in list(serving.watches.watch.streams) if key else ():
+        if count := stream.watchers_of(key):
+            watchers[stream.client, serving.hot.user_of(stream.call)] += count
+    return {
+        "writes": serving.hot.writes.report(key, request["revisions"], leases),
+        "renewals": serving.renewals.report(leases),
+        "watcher_count": watchers.total(),
+        "watchers": [
+            {"address": address, "user": user, "count": count}
+            for (address, user), count in watchers.most_common(WATCHING_CLIENTS_MAX)
+        ],
+        "leaderless": [
+            {"first_age": now - began, "age": now - ended}
+            for began, ended in timeouts.leaderless_periods(now)
+        ],
+    }

@@ -1,0 +1,154 @@
+"""What `troupectl explain KEY` concludes from the gateways' and appliers' memory, and what not."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from trouped.actors.applier.ended_leases import LOG_BURST, EndedLeases
+from trouped.actors.gateway.kv import recent_renewals
+from trouped.actors.gateway.kv.recent_renewals import RecentRenewals
+from trouped.actors.gateway.kv.recent_writes import RecentWrites
+from trouped.actors.gateway.timeouts import Timeouts
+from trouped.environment import env
+from trouped.kv.lease_ops import ENDED_MAX, EndedLease, LeaseEvent
+from trouped.observe.cluster.members import MemberAnswer
+from trouped.observe.keys.facts import explain, parse_lease
+
+LEASE, REVISION = 7, 9
+
+
+class Site:
+    """One member's memory on a virtual clock. Its key `k` had LEASE, and is gone since REVISION."""
+
+    def __init__(self) -> None:
+        self.now = 100.0
+        self.lines: list[dict[str, Any]] = []
+        self.peers: list[MemberAnswer] = []
+        self.ends = EndedLeases(SimpleNamespace(info=lambda _, **line: self.lines.append(line)))
+        self.writes = RecentWrites(lambda _: "", lambda: self.now)
+        self.renewals = RecentRenewals(lambda _: "web\x1b", lambda: self.now)
+        self.status = SimpleNamespace(leader=1)
+        self.timeouts = Timeouts(self.status, 1.0)
+        self.call = SimpleNamespace(peer="10.0.0.7:1", context=None)
+
+    def renew(self, at: float, lease: int = LEASE) -> None:
+        self.now = at
+        self.renewals.asked(self.call, lease)
+        self.renewals.renewed(self.call, lease)
+
+    def set_leader(self, at: float, leader: int) -> None:
+        self.now, self.status.leader = at, leader
+        self.timeouts.check_leader(at)
+
+    def expire(self, at: float, lease: int = LEASE, revision: int = REVISION) -> None:
+        self.now = at
+        ended = EndedLease(lease, 1, 10, has_expired=True, keys=1, revision=revision)
+        self.ends.add([ended], [(LeaseEvent.REVOKED, lease, 0, 1)], revision)
+
+    def ask(self, query: str, arguments: dict[str, Any], only: Any, _: float) -> list[MemberAnswer]:
+        if query == "key-stored":
+            key = {"name": "k", "hex": "6b", "exists": False, "revision": REVISION, "lease": LEASE}
+            found = {"applied_index": 1, "revision": REVISION, "compact_revision": 0}
+            found |= {"key": key, "lock": None, "leases": []}
+            return [MemberAnswer("1", "m1", found), *self.peers]
+        leases, periods = arguments["leases"], self.timeouts.leaderless_periods(self.now)
+        gateway = {
+            "writes": self.writes.report(b"k", [], leases),
+            "renewals": self.renewals.report(leases),
+            "watcher_count": 0,
+            "watchers": [],
+            "leaderless": [{"first_age": self.now - a, "age": self.now - b} for a, b in periods],
+        }
+        found = {"gateway-0": gateway, "applier": self.ends.report(leases, 1 << 40)}
+        return [MemberAnswer("1", "m1", found)]
+
+    def explained(self) -> dict[str, str]:
+        return {line["label"]: line["text"] for line in explain(self, b"k", 0)["lines"]}
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Site:
+    made = Site()
+    monkeypatch.setattr(env, "monotonic", lambda: made.now)
+    return made
+
+
+def test_expiry_during_a_loss_of_the_leader(site: Site) -> None:
+    site.renew(110)
+    site.set_leader(111, 0)
+    site.renewals.asked(site.call, LEASE)
+    site.set_leader(115, 2)
+    site.expire(126)
+
+    lines = site.explained()
+
+    assert lines["Last renewal"] == r"16.0 s ago, by user web\x1b at 10.0.0.7:1 through m1"
+    assert lines["Client"] == "it was still connected at the expiry"
+    assert lines["Keep-alive"].endswith("but no leader has confirmed it")
+    assert lines["Leader"] == "before the expiry, these had no leader: m1 for 4.0 s"
+
+
+def test_keep_alive_that_came_too_late(site: Site) -> None:
+    site.renew(110)
+    site.expire(120)
+    site.now = 123
+    site.renewals.asked(site.call, LEASE)
+
+    assert site.explained()["Keep-alive"].startswith("one came 3.0 s after the lease had ended")
+
+
+def test_renewal_of_a_later_lease_with_the_same_id_is_not_shown(site: Site) -> None:
+    site.expire(120)
+    site.renew(130)
+
+    assert site.explained()["Last renewal"].startswith("not known: ")
+
+
+def test_member_of_an_older_release_may_have_had_a_later_renewal(site: Site) -> None:
+    site.peers = [MemberAnswer("2", "m2", None, "unknown query 'key-stored'")]
+    site.renew(110)
+    site.expire(120)
+
+    lines = site.explained()
+
+    assert lines["Last renewal"].endswith("a later one is not known: m2 runs trouped 0.7 or older")
+    assert "not known" in lines["Leader"]
+
+
+def test_memory_is_bounded_and_says_what_it_has_forgotten(site: Site) -> None:
+    for other in range(recent_renewals.LEASES_MAX + 1):
+        site.renew(110, LEASE + other)
+    for other in range(ENDED_MAX + 1):
+        site.expire(120, LEASE + other, REVISION + other)
+
+    lines = site.explained()
+
+    assert lines["Removed by"].startswith("not known whether a delete or the end of its lease")
+    assert lines["Last renewal"] == "not known: m1 has forgotten renewals older than 10.0 s"
+
+
+def test_delete_is_inferred_only_if_no_end_of_a_lease_can_be_missing(site: Site) -> None:
+    assert site.explained()["Removed by"] == "a delete request"
+
+    site.ends.add([], [(LeaseEvent.REVOKED, LEASE, 0, 1)], REVISION)  # as a migration's copy does
+
+    assert site.explained()["Removed by"].startswith("not known")
+
+
+def test_log_of_expiries_has_a_rate_limit(site: Site) -> None:
+    for lease in range(100):
+        site.expire(120, lease)
+    site.expire(140)
+
+    assert [line["suppressed"] for line in site.lines] == [0] * LOG_BURST + [100 - LOG_BURST]
+
+
+@pytest.mark.parametrize(
+    ("text", "lease"),
+    [("00ab", 0xAB), ("-5", -5), (str(1 << 62), 1 << 62), ("f" * 16, 0), ("0x1", 0), ("a\n", 0)],
+)
+def test_lease_ids(text: str, lease: int) -> None:
+    assert parse_lease(text) == lease
