@@ -259,21 +259,23 @@ class SupervisorVitals:
         """Return the injected faults without their options, which may name keys."""
         if not self._config.enable_faults:
             return []
-        from trouped.faults.listing import active
+        from trouped.faults.listing import all_records
         from trouped.observe.member_view import MemberView, ObserveError
 
         try:
-            faults = active(MemberView(self._run_dir, self._shm))
+            faults, now = all_records(MemberView(self._run_dir, self._shm)), time.monotonic()
         except ObserveError as error:
             raise RuntimeError(str(error)) from None  # which the control server reports
         return [
             {
-                "verb": fault["verb"],
-                "target": fault["target"],
-                "hits": fault["hits"],
-                "seconds_left": fault["seconds_left"],
+                "verb": fault.verb,
+                "target": fault.target,
+                "hits": fault.hits,
+                "seconds_left": round(fault.until - now, 1),
+                "age_seconds": round(now - fault.began, 1),
             }
             for fault in faults
+            if now < fault.until
         ]
 
     def _ended_faults(self) -> list[str]:

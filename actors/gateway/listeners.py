@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from trouped.actors.gateway.balance import Balance
+from trouped.actors.gateway.client_errors import ClientErrors
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.actors.gateway.request_errors import is_fatal
@@ -90,6 +91,7 @@ class Listeners:
         endpoints: MemberEndpoints,
         backend: Backend,
         upload_budget: UploadBudget,
+        errors: ClientErrors,
         *,
         holds: bool,
     ) -> None:
@@ -99,7 +101,10 @@ class Listeners:
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         config = self._context.config
         empty = partial(
-            HttpRoutes, hosts=frozenset(config.host_whitelist), origins=frozenset(config.cors)
+            HttpRoutes,
+            hosts=frozenset(config.host_whitelist),
+            origins=frozenset(config.cors),
+            on_error=errors.answered,
         )
         named = endpoints.routes(empty())
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
@@ -110,6 +115,7 @@ class Listeners:
             empty() if sockets.get("http") else named,
             limits.within(descriptors, sixteenths=14),
             on_rejected=self._log_refusal,
+            on_refused=errors.refused,
             on_activity=self._on_activity,
             in_turn=backend.in_turn,
             may_accept=self._may_accept,
@@ -144,6 +150,7 @@ class Listeners:
                 routes,
                 limits.within(descriptors, sixteenths=1),
                 on_rejected=self._log_refusal,
+                on_refused=errors.refused,
                 on_activity=self._on_activity,
                 in_turn=loop.call_soon,
                 may_accept=self._may_accept_http,
@@ -154,7 +161,7 @@ class Listeners:
                 backlog=self._backlog,
             )
 
-        metrics = endpoints.routes(HttpRoutes(), for_metrics=True)
+        metrics = endpoints.routes(HttpRoutes(on_error=errors.answered), for_metrics=True)
         self._http_servers = {
             "http": http_server(named, upload_budget),
             # The metrics port may need no certificate, so its uploads must not delay the clients'

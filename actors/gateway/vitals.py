@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from trouped.actors.gateway.client_errors import WINDOW_SECONDS, ClientErrors
+from trouped.actors.gateway.client_waits import ClientWaits
 from trouped.actors.gateway.kv.hot_sampler import HotSampler
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.listeners import Listeners
@@ -68,6 +69,8 @@ class GatewayVitals:
         for method in methods.values():
             method.on_error = self._errors.add
         self._listeners = listeners
+        # The servers are created later.
+        self._waits = ClientWaits(errors, self._hub, lambda: listeners.clients.out_of_streams())
         first = _Sample(now, {}, self._hub.revision, False, {}, {}, 0)
         self._samples = deque([first], maxlen=WINDOW_SECONDS + 1)
         self._sizes = deque([(now, status.db_in_use_bytes)], maxlen=GROWTH_SECONDS + 1)
@@ -78,6 +81,7 @@ class GatewayVitals:
             self._samples.append(self._take(now))
             self._sizes.append((now, self._status.db_in_use_bytes))
             self._held_back.append(self._proposals.held_back())
+            self._waits.sample(self._status.revision)
 
     def queued(self) -> list[QueuedWrites]:
         """Return the clients whose writes had to wait at each of the last samples."""
@@ -122,13 +126,16 @@ class GatewayVitals:
             ],
             "learners": [f"{member:x}" for member in status.learners],
             "unstarted": [f"{member:x}" for member in status.unstarted],
+            "unstarted_urls": {f"{one:x}": list(urls) for one, urls in status.unstarted.items()},
             "client_urls": {f"{one:x}": list(urls) for one, urls in status.client_urls.items()},
             "migration": _migration(status.migration),
         }
         return {
             "age_seconds": now - samples[-1].taken,
             "calls": _calls(first, last),
+            "now": now,
             "errors": self._errors.read(now),
+            "earlier_errors": self._errors.read_earlier(now),
             "expired": {
                 _name(path): count - first.expired.get(path, 0)
                 for path, count in last.expired.items()

@@ -137,7 +137,7 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
     startup = Startup(resources, backend, passwords, audit.root_created if audit else None)
     is_published = startup.publisher.is_known()
     faults = _client_faults(resources, backend, watches)
-    services = _services(config, backend, startup.health, passwords, watches)
+    services = _services(config, backend, startup.health, passwords, watches, errors)
     open_calls = OpenCalls(resources.guard, reader, lambda: status.applier.auth, backend.soon)
     router = _router(services, backend, migration, faults, hot, open_calls, audit)
     counted = {rpc.path: router[rpc.path] for rpc in RPCS.values() if rpc.service in services}
@@ -193,6 +193,7 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
             env.monotonic,
             actor.loop.call_later,
         ),
+        errors,
         holds=not is_published,
     )
     startup.listen_if_protected()
@@ -214,6 +215,7 @@ def _services(
     health: HealthService,
     passwords: Passwords,
     watches: WatchServices,
+    errors: ClientErrors,
 ) -> dict[str, object]:
     """Return the services that every member has. Only their calls are counted in metrics."""
     min_ttl = min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms)
@@ -222,7 +224,7 @@ def _services(
             backend, max_txn_ops=config.max_txn_ops, max_request_bytes=config.max_request_bytes
         ),
         "Watch": watches.watch,
-        "Lease": LeaseService(backend, min_ttl=min_ttl),
+        "Lease": LeaseService(backend, min_ttl=min_ttl, on_lost=errors.add),
         "Cluster": ClusterService(backend),
         "Maintenance": MaintenanceService(backend),
         "Auth": AuthService(backend, passwords),

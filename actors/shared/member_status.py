@@ -37,7 +37,7 @@ class SharedMemberStatus:
         self.is_learner = False  # this and the following attributes are as of the last `refresh`
         self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
         self.learners: tuple[int, ...] = ()
-        self.unstarted: tuple[int, ...] = ()  # the members that were added and have never run
+        self.unstarted: dict[int, tuple[str, ...]] = {}  # the peer URLs of members that never ran
         self.client_urls: dict[int, tuple[str, ...]] = {}  # as advertised, by member ID
         self.migration = NO_MIGRATION
         self.alarms: tuple[tuple[int, int], ...] = ()  # (member ID, type) of each active alarm
@@ -65,7 +65,7 @@ class SharedMemberStatus:
             members = view.members()
             self.members = tuple(member.id for member in members)
             self.learners = tuple(member.id for member in members if member.is_learner)
-            self.unstarted = tuple(member.id for member in members if not member.client_urls)
+            self.unstarted = {one.id: one.peer_urls for one in members if not one.client_urls}
             self.client_urls = {member.id: member.client_urls for member in members}
             self.is_learner = own in self.learners
             self.migration = view.migration()

@@ -79,7 +79,7 @@ def services(replica: Any) -> dict[bytes, Method]:
     replica.guard = Authenticator(SimpleTokens(300), by_certificate=True)
     by_name = {
         "KV": KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19),
-        "Lease": LeaseService(replica, min_ttl=2),
+        "Lease": LeaseService(replica, min_ttl=2, on_lost=lambda *_: None),
         "Auth": AuthService(replica, PlainPasswords()),
         "Cluster": ClusterService(replica),
         "Maintenance": MaintenanceService(replica),

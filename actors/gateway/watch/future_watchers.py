@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Container
+from itertools import islice
 from typing import Final
 
 from trouped.actors.gateway.watch.history_scan import WatchCursor
@@ -52,6 +53,11 @@ class FutureWatchers:
             heapq.heappop(heap)
             self._cancelled -= 1
         return heap[0][0] if heap else default
+
+    def after(self, revision: int, count: int) -> list[Watcher]:
+        """Return up to `count` watchers that start after a revision."""
+        found = (one for start, _, one in self._heap if start > revision and one in self._active)
+        return list(islice(found, count))
 
     def pop_through(self, end: int) -> list[WatchCursor]:
         """Remove and return the watchers that start at or before revision `end`.

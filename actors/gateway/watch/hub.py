@@ -42,6 +42,7 @@ from trouped.policy.fair_queue import FairQueue
 from trouped.storage.read.events import EventReader
 
 LIVE_STEPS: Final = 2
+FUTURE_SAMPLED: Final = 32
 BLOCKED_SAMPLED: Final = 256
 PAUSE_SECONDS: Final = 0.003
 CURSOR_PAUSE_SECONDS: Final = 0.004
@@ -147,6 +148,10 @@ class WatchHub:
         if watcher in self._blocked.get(watcher.sink, ()):
             return WatcherState.BLOCKED
         return WatcherState.WAITING
+
+    def starting_after(self, revision: int) -> list[Watcher]:
+        """Return some of the watchers that wait for a later revision than this."""
+        return self._waiting.after(revision, FUTURE_SAMPLED)
 
     def slowest(self, count: int) -> list[dict[str, Any]]:
         """Describe the `count` groups of watchers that are furthest behind. Any thread may call it.

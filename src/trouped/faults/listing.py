@@ -27,17 +27,8 @@ def listing(view: MemberView) -> dict[str, list[dict[str, Any]]]:
     Raises ObserveError.
     """
     found: dict[str, list[dict[str, Any]]] = {"faults": [], "ended": []}
-    if not (view.run_dir / KEY_FILE).exists():
-        return found
-    try:
-        rules = Rules(view.run_dir).records()  # first, because an ended rule moves to the ledger
-        records = fault_ledger.read(view.run_dir)
-    except OSError as error:
-        raise ObserveError(f"cannot read the member's faults: {error}") from None
-    known = {record.id for record in records}
-    records += [rule for rule in rules if rule.id not in known]
-    now = time.monotonic()
-    for record in sorted(records, key=lambda record: record.began):
+    records, now = all_records(view), time.monotonic()
+    for record in records:
         fault = {"id": record.id, "verb": record.verb, "target": record.target, **record.options}
         fault["hits"] = record.hits
         if now < record.until:
@@ -46,3 +37,17 @@ def listing(view: MemberView) -> dict[str, list[dict[str, Any]]]:
             lasted = round(record.until - record.began, 3)
             found["ended"].append(fault | {"lasted": lasted, "reason": record.reason})
     return found
+
+
+def all_records(view: MemberView) -> list[fault_ledger.Record]:
+    """Return the records of active and ended faults, oldest first. Raises ObserveError."""
+    if not (view.run_dir / KEY_FILE).exists():
+        return []
+    try:
+        rules = Rules(view.run_dir).records()  # first, because an ended rule moves to the ledger
+        records = fault_ledger.read(view.run_dir)
+    except OSError as error:
+        raise ObserveError(f"cannot read the member's faults: {error}") from None
+    known = {record.id for record in records}
+    records += [rule for rule in rules if rule.id not in known]
+    return sorted(records, key=lambda record: record.began)

@@ -40,6 +40,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, Protocol, cast
 
 from trouped.environment import env
+from trouped.net import refusals
 from trouped.net.backlog import Backlog
 from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import contain
@@ -50,6 +51,7 @@ from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, Requ
 from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.read_turns import ReadTurns
+from trouped.net.refusals import OnRefused, Refusal
 
 __all__ = ["ClientProtocol", "ClientServer"]
 
@@ -166,6 +168,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self.transport = cast(asyncio.Transport, transport)
         server = self._server
         if not server.admit(self):
+            self.report(refusals.TOO_MANY_CONNECTIONS)
             self.transport.abort()
             return
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
@@ -182,8 +185,16 @@ class ClientProtocol(asyncio.BufferedProtocol):
         try:
             if connection is not None:
                 connection.lost()
+            if isinstance(connection, GrpcConnection) and (why := connection.http2.fixed_failure):
+                closed = Refusal(refusals.CONNECTION, refusals.CLOSED, why)
+                self._server.on_refused(connection.peer, closed)
         except Exception as error:  # noqa: BLE001
             contain(error)
+
+    def report(self, refusal: Refusal) -> None:
+        """Tell the server's owner why this client is about to be disconnected."""
+        if self.transport is not None:
+            self._server.on_refused(peer_name(self.transport.get_extra_info("peername")), refusal)
 
     def fail(self, error: Exception) -> None:
         """Report an unexpected exception, and close only this connection."""
@@ -250,6 +261,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self._start(is_http2=True)
         elif first.startswith(TLS_HANDSHAKE):
             assert self.transport is not None
+            self.report(refusals.UNEXPECTED_TLS)
             self.transport.close()  # as etcd does; a TLS client cannot read a plaintext error
             return b""
         elif not PREFACE.startswith(first):
@@ -309,6 +321,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 server.clock,
                 peer=peer,
                 on_dirty=self._on_dirty,
+                on_refused=server.on_refused,
                 intercept=server.intercept,
                 identify=server.identify,
                 sanitizer_state=server.sanitizer_state,
@@ -472,6 +485,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
     def drop_output(self) -> None:
         """Implement `Holder.drop_output`."""
+        self.report(refusals.UNREAD_RESPONSES)
         self.abort()
 
     def abort(self) -> None:
@@ -498,6 +512,8 @@ class ClientServer:
     _: KW_ONLY
     on_rejected: Callable[[str, str], None]
     """Called with the address of each client that TLS rejects, and the reason."""
+    on_refused: OnRefused
+    """Called for each client that is turned away without a call's status or an HTTP error."""
     on_activity: Callable[[], object]
     """Called before a client's input is handled, and when a connection has ended."""
     in_turn: Callable[[Callable[[], None]], object]
@@ -551,6 +567,17 @@ class ClientServer:
     def busy(self) -> int:
         """How many calls and requests are open."""
         return sum(p.connection.busy for p in self._protocols if p.connection is not None)
+
+    def out_of_streams(self) -> list[str]:
+        """Return the addresses of the clients whose next call must wait for a free stream."""
+        if not self.limits.has_stream_limit:
+            return []
+        connections = (protocol.connection for protocol in self._protocols)
+        return [
+            one.peer
+            for one in connections
+            if isinstance(one, GrpcConnection) and one.busy >= self.limits.concurrent_streams
+        ]
 
     # Accepting.
 

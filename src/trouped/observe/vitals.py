@@ -13,7 +13,7 @@ Each process reports what it knows. A part is missing if no process that has it 
       disk, volumes, cgroup, backup, certificates, flags, faults, ended_faults
     from the gateways (actors/gateway/vitals.py)
       requests, failed_connections, clients, queued, watchers, slow_watchers
-      space, alarms, learners, unstarted, migration
+      space, alarms, learners, unstarted, unstarted_urls, migration
     from the transport
       identity, links, joiners
 """
@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Any, Final
 
-from trouped.observe.health.schema import ClientError, MemberVitals
+from trouped.observe.health.schema import RECURRING_SECONDS, ClientError, MemberVitals
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_all
 
@@ -115,14 +115,42 @@ def _of_gateways(reports: list[dict[str, Any]]) -> MemberVitals:
 
 def client_errors(reports: list[dict[str, Any]]) -> list[ClientError]:
     """Add up the errors of all gateways, because a client that reconnects moves between them."""
-    by_second: dict[tuple[str, ...], Counter[int]] = defaultdict(Counter)
+    recent: dict[tuple[str, ...], Counter[int]] = defaultdict(Counter)
+    earlier: dict[tuple[str, ...], Counter[int]] = defaultdict(Counter)
     for report in reports:
         for error, second, count in report.get("errors", ()):
-            by_second[tuple(error)][second] += count
-    errors = [
-        ClientError(
-            method=method, code=code, text=text, client=client, count=of.total(), seconds=len(of)
-        )
-        for (method, code, text, client), of in by_second.items()
-    ]
+            recent[tuple(error)][second] += count
+        for error, counts in report.get("earlier_errors", ()):
+            earlier[tuple(error)].update(dict(counts))
+    now = max(report.get("now", 0) for report in reports)  # which release 0.7 leaves out
+    errors = []
+    for error in {**recent, **earlier}:
+        method, code, text, client = error
+        counts, history = recent[error], recent[error] + earlier[error]
+        run, is_ongoing = _last_run(sorted(history), now)
+        is_rare = is_ongoing and len(counts) < RECURRING_SECONDS <= len(run)
+        if is_rare:
+            counts = Counter({second: history[second] for second in run})
+        if counts:
+            found = ClientError(
+                method=method,
+                code=code,
+                text=text,
+                client=client,
+                count=counts.total(),
+                seconds=len(counts),
+            )
+            if now:
+                found["age_seconds"], found["is_rare"] = round(now - run[0], 1), is_rare
+            errors.append(found)
     return sorted(errors, key=lambda one: (-one["seconds"], -one["count"]))[:ERRORS_MAX]
+
+
+def _last_run(seconds: list[int], now: float) -> tuple[list[int], bool]:
+    """Return an error's seconds since its last unusual pause, and whether it still recurs."""
+    mean_gap = (seconds[-1] - seconds[0]) / max(1, len(seconds) - 1)
+    longest_gap = 1.5 * mean_gap + 2
+    first = len(seconds) - 1
+    while first and seconds[first] - seconds[first - 1] <= longest_gap:
+        first -= 1
+    return seconds[first:], now - seconds[-1] <= longest_gap

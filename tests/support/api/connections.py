@@ -24,6 +24,7 @@ def unlimited_backlog() -> Backlog:
 def make_server(loop: Any, *arguments: Any, **connections: Any) -> ClientServer:
     idle: dict[str, Any] = {
         "on_rejected": lambda peer, why: None,
+        "on_refused": lambda peer, refusal: None,
         "on_activity": lambda: None,
         "in_turn": loop.call_soon,
         "may_accept": lambda count: True,
@@ -40,6 +41,7 @@ def make_grpc(*arguments: Any, **connections: Any) -> GrpcConnection:
     idle: dict[str, Any] = {
         **dict.fromkeys(("on_dirty", "intercept", "identify", "http_routes", "date", "holder")),
         "peer": "",
+        "on_refused": lambda peer, refusal: None,
         "sanitizer_state": SanitizerState(),
         "certificate_name": "",
         "upload_budget": unlimited_budget(),

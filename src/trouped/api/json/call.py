@@ -229,6 +229,7 @@ class JsonCall(Call):
             self._release()
             if text == USER_EMPTY.text and self.request.connection.peer_common_name:
                 code, text = Code.UNAUTHENTICATED, NEEDS_TOKEN
+            self.request.is_failed_call = True
             self.request.reply(failure(code, text))
 
     def _release(self) -> None:

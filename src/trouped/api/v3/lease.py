@@ -28,6 +28,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend, View
+from trouped.api.v3.ended_leases import EndedLeases
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.validate import check_lease_grant_request
 from trouped.environment import env
@@ -43,7 +44,7 @@ from trouped.etcdpb.rpc_pb2 import (
 )
 from trouped.kv.auth.permissions import check_lease
 from trouped.kv.batch import Op
-from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
+from trouped.kv.errors import LEASE_NOT_FOUND, REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Status
 from trouped.net.client_names import SeparatePeer
 from trouped.net.containment import guarded
 from trouped.net.grpc.call import PREFIX
@@ -67,8 +68,15 @@ def min_ttl_seconds(heartbeat_interval_ms: int, election_timeout_ms: int) -> int
 class LeaseService:
     """The methods of etcdserverpb.Lease."""
 
-    def __init__(self, backend: Backend, *, min_ttl: int) -> None:
-        """A grant with a TTL below `min_ttl` seconds is raised to that value."""
+    def __init__(
+        self, backend: Backend, *, min_ttl: int, on_lost: Callable[[Call, int, str], None]
+    ) -> None:
+        """A grant with a TTL below `min_ttl` seconds is raised to that value.
+
+        `on_lost(call, code, text)` is told of the renewals of expired leases, which fail no call.
+        """
+        self._on_lost = on_lost
+        self._ended = EndedLeases()
         self._backend = backend
         self._min_ttl = min_ttl
         self._random = env.random()
@@ -92,7 +100,8 @@ class LeaseService:
 
     def lease_revoke(self, call: Call, data: bytes) -> None:
         """Revoke a lease, deleting its keys."""
-        if parsed(LeaseRevokeRequest, call, data) is not None:
+        if (request := parsed(LeaseRevokeRequest, call, data)) is not None:
+            self._ended.revoked(request.ID)
             self._require_user(call, partial(self._backend.propose, Op.LEASE_REVOKE, data, call))
 
     def _require_user(self, call: Call, proceed: Callable[[], None]) -> None:
@@ -115,7 +124,11 @@ class LeaseService:
 
     def lease_keep_alive(self, call: Call) -> KeepAlives:
         """Open a stream of keep-alives."""
-        return KeepAlives(self._backend, call)
+        return KeepAlives(self._backend, call, self._not_renewed)
+
+    def _not_renewed(self, call: Call, lease: int, may_have_expired: bool) -> None:
+        if self._ended.renewed(lease, may_have_expired=may_have_expired):
+            self._on_lost(call, LEASE_NOT_FOUND.code, LEASE_NOT_FOUND.text)
 
     def lease_time_to_live(self, call: Call, data: bytes) -> None:
         """Respond with a lease's remaining TTL and, if requested, its keys."""
@@ -273,7 +286,11 @@ class _PermissionCheck:
 class KeepAlives:
     """One LeaseKeepAlive stream. Responses are sent in request order, batched into one write."""
 
-    def __init__(self, backend: Backend, call: Call) -> None:
+    def __init__(
+        self, backend: Backend, call: Call, not_renewed: Callable[[Call, int, bool], None]
+    ) -> None:
+        self._not_renewed = not_renewed
+        self._renewed_until = -inf  # a lease of this stream that ends before then was revoked
         self._backend = backend
         self.call = call
         self.peer = SeparatePeer(call.peer)  # its checks do not wait behind the connection's reads
@@ -315,7 +332,11 @@ class KeepAlives:
 
     def responded(self, token: _Renewal, seconds: int) -> None:
         """Record the lessor's response to a keep-alive. An unknown lease gets TTL 0."""
-        token.seconds = max(0, seconds)
+        if seconds > 0:
+            token.seconds, self._renewed_until = seconds, env.monotonic() + seconds
+        else:
+            token.seconds = 0
+            self._not_renewed(self.call, token.lease, env.monotonic() >= self._renewed_until)
 
     def refused(self, token: _Renewal, status: Status) -> None:
         """Send the responses that are ready, then fail the stream, because a keep-alive failed."""

@@ -54,6 +54,7 @@ from trouped.net.http.http2_requests import HttpStreams
 from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.upload_budget import UploadBudget
 from trouped.net.http.uploads import Uploads
+from trouped.net.refusals import NOT_GRPC, UNKNOWN_METHOD, OnRefused
 
 __all__ = ["Call", "GrpcConnection", "Kind", "Limits", "Method", "Payload", "StreamHandler"]
 
@@ -61,6 +62,8 @@ _GRPC: Final = b"application/grpc"
 _USUAL_FIELDS: Final = {b":method": b"POST", b"content-type": _GRPC}.items()
 _ENCODING_BYTES_MAX: Final = 64
 _TOKEN_BYTES_MAX: Final = 1024
+TOO_MANY_UPLOADS: Final = "too many bytes of unfinished messages"
+SLOW_UPLOAD: Final = "the request arrived too slowly while others waited"
 DEADLINE_SLACK: Final = 0.05
 """How many seconds before its deadline a cancelled call already counts as expired."""
 PACED_QUEUES_MAX: Final = 4
@@ -107,6 +110,7 @@ class GrpcConnection:
         "_http_routes",
         "_identify",
         "_next_deadline",
+        "_on_refused",
         "_overflow_bytes",
         "_paced",
         "_paced_bytes",
@@ -137,6 +141,7 @@ class GrpcConnection:
         *,
         peer: str,
         on_dirty: Callable[[], None] | None,
+        on_refused: OnRefused,
         intercept: Intercept | None,
         sanitizer_state: SanitizerState,
         certificate_name: str,
@@ -149,6 +154,7 @@ class GrpcConnection:
     ) -> None:
         self._backlog = backlog
         self._holder = holder
+        self._on_refused = on_refused
         self._router = router
         self._identify = identify
         self._token: bytes | None = None  # the most recent token; `identity` caches its result
@@ -324,6 +330,7 @@ class GrpcConnection:
     ) -> None:
         """Reject a request that is not a valid call, with an HTTP status and a gRPC status."""
         http_status, code, text = refusal
+        self._on_refused(self.peer, UNKNOWN_METHOD if code is Code.UNIMPLEMENTED else NOT_GRPC)
         headers = ((b":status", http_status), CONTENT_TYPE, *status_trailers(code, text))
         try:
             self.http2.send_response(stream_id, headers, end_stream=True)
@@ -390,7 +397,7 @@ class GrpcConnection:
         if self._assembled > self.limits.assembly_bytes_max:
             self._assembled -= reader.size
             call.reader = None
-            call.refuse(Code.RESOURCE_EXHAUSTED, "too many bytes of unfinished messages")
+            call.refuse(Code.RESOURCE_EXHAUSTED, TOO_MANY_UPLOADS)
             return
         if handler is None:
             if len(reader.whole) > 1:
@@ -413,7 +420,7 @@ class GrpcConnection:
         if call.reader is not None:
             self._assembled -= call.reader.size
             call.reader = None
-        call.refuse(Code.RESOURCE_EXHAUSTED, "the request arrived too slowly while others waited")
+        call.refuse(Code.RESOURCE_EXHAUSTED, SLOW_UPLOAD)
 
     def _half_close(self, call: Call) -> None:
         call.half_closed = True

@@ -348,9 +348,10 @@ class Http1Connection:
         if error is not None and not isinstance(error, httptools.HttpParserError | _RefusedError):
             raise error
         self._pending.clear()
+        why = str(error) if status == 400 and isinstance(error, _RefusedError) else ""
+        response = refusal(status, why)
+        self._routes.on_error(self.peer, b"", response)
         if self._current is None:
-            why = str(error) if status == 400 and isinstance(error, _RefusedError) else ""
-            response = refusal(status, why)
             head = self._head(response, len(response.body), keep_alive=False)
             self._out.append(head + response.body)
             self.refused = True
@@ -492,6 +493,8 @@ class Http1Connection:
         """Send a complete response to the current request."""
         if request is not self._current:
             return
+        if response.status >= 400 and not request.is_failed_call:
+            self._routes.on_error(self.peer, request.raw_path, response)
         if self._switched is not None:
             line = response.body.rstrip(b"\n") + b"\n" if response.body else b""
             self._out.append(self._switched.framed(line) + self._switched.ending())
@@ -573,6 +576,7 @@ class Http1Connection:
         """Close a connection that is idle or incomplete for too long."""
         if now >= self.wake_at and not self.closed:
             if self._target or self._body_size:
+                self._routes.on_error(self.peer, b"", Response(408))
                 self._out.append(self._head(Response(408), 0, keep_alive=False))
             self._end_connection()
 

@@ -83,6 +83,7 @@ _STREAMS_UNLIMITED: Final = 2**32 - 1
 # The engine's rate limit on stream resets is disabled, and this module enforces its own. The engine
 # would name the last stream in its GOAWAY and then go on accepting later streams.
 _RESETS_UNLIMITED: Final = (2**32 - 1, 2**32 - 1)
+PROTOCOL_VIOLATION: Final = "the client has violated HTTP/2"
 _KEEPALIVE: Final = b"trouped\x00"
 _DRAIN: Final = b"trouped\x01"
 _GOAWAY: Final = struct.Struct(">BHBBIII")
@@ -145,6 +146,11 @@ class Limits:
             keepalive_interval=config.grpc_keepalive_interval_seconds or NEVER,
             keepalive_timeout=config.grpc_keepalive_timeout_seconds or NEVER,
         )
+
+    @property
+    def has_stream_limit(self) -> bool:
+        """Whether --max-concurrent-streams is set."""
+        return self.concurrent_streams < _STREAMS_UNLIMITED
 
     def within(self, descriptors: int, *, sixteenths: int) -> Limits:
         """Return a copy with `connections_max` capped by the available file descriptors.
@@ -252,7 +258,7 @@ class Http2Connection:
             Setting.MAX_HEADER_LIST_SIZE: limits.header_list_bytes_max,
             Setting.NO_RFC7540_PRIORITIES: 1,  # or else the engine ignores `deprioritize`
         }
-        if limits.concurrent_streams < _STREAMS_UNLIMITED:
+        if limits.has_stream_limit:
             settings[Setting.MAX_CONCURRENT_STREAMS] = limits.concurrent_streams
         engine.initiate_connection(settings)
         engine.set_local_window_size(limits.connection_window)
@@ -452,6 +458,11 @@ class Http2Connection:
         return self.draining and self._drain_at is None
 
     @property
+    def fixed_failure(self) -> str:
+        """Like `failure`, but without the engine's words, which may quote the client."""
+        return self.failure if self._failure_code is None else PROTOCOL_VIOLATION
+
+    @property
     def is_quiet(self) -> bool:
         """Whether there is no output to send, and the connection is not about to end."""
         engine = self._engine
@@ -526,6 +537,8 @@ class Http2Connection:
         *head, last_stream_id, code = _GOAWAY.unpack_from(data, at)
         if head != [0, _GOAWAY_BODY_BYTES, _GOAWAY_TYPE, 0, 0]:
             return data
+        if code:
+            self._end(PROTOCOL_VIOLATION)
         last_stream_id = max(last_stream_id, self.last_stream_id)
         return data[:at] + _GOAWAY.pack(*head, last_stream_id, code)
 

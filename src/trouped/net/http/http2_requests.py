@@ -47,7 +47,7 @@ class HttpStreams:
         that was answered before its request ended, so that the connection resets it after the
         response.
         """
-        self._routes = routes
+        self.routes = routes
         self.http2 = http2
         self._uploads = uploads
         self.limits = limits
@@ -67,6 +67,7 @@ class HttpStreams:
         stream_id = event.stream_id
         if len(self.streams) >= self.limits.http2_requests_max:
             self.wants_drain = True
+            self.routes.on_error(self.peer, b"", refusal(429))
             with suppress(Http2Error):
                 self.http2.reset_stream(stream_id, ErrorCode.REFUSED_STREAM)
             return
@@ -107,7 +108,7 @@ class HttpStreams:
         request = stream.request
         request.body = bytes(stream.body)
         self._drop_body(stream)
-        self._routes.handle(request)
+        self.routes.handle(request)
         if self.http2.draining:
             request.drain()
 
@@ -188,6 +189,8 @@ class HttpStream:
 
     def answer(self, request: Request, response: Response) -> None:
         """Send a whole response."""
+        if response.status >= 400 and not request.is_failed_call:
+            self._owner.routes.on_error(self.peer, request.raw_path, response)
         self._owner.wants_drain |= response.closes
         has_body = bool(response.body) and request.method != "HEAD"
         self._send_headers(request, response, len(response.body), end=not has_body)

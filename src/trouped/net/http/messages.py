@@ -135,6 +135,7 @@ class Request:
     privilege = 0  # what its client has proved, if a route has checked its credentials
     may_see_keys = False  # whether a debug route may name keys in its response
     user = ""  # the user that those credentials have proved
+    is_failed_call = False  # whether its error is the status of a gRPC call, and counted there
     closed = False
     begun = False
     cors: tuple[tuple[str, str], ...] = ()  # the CORS headers of its response

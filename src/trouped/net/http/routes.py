@@ -86,6 +86,11 @@ class HttpRoutes:
     """Whether these are the routes of TLS connections (`for_tls`)."""
     observe: Callable[[Request], None] | None = None
     """Called with each request before it is handled."""
+    on_error: Callable[[str, bytes, Response], None] = lambda peer, path, response: None
+    """Called with the client's address, the path and the error that answers a request.
+
+    The path is empty if the request could not be read. Errors of gRPC calls are left out.
+    """
     not_found: Callable[[Request], Response] = lambda request: NOT_FOUND
     """Returns the response for a path that has no handler."""
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)

@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from trouped.net.http.http2 import NEVER
+from trouped.net.refusals import HANDSHAKE_FAILED
 from trouped.net.server import (
     CLOSE_TIMEOUT,
     RECEIVE_BYTES,
@@ -264,6 +265,7 @@ class TlsProtocol(ClientProtocol):
         server = self._server
         server.rejected += 1
         server.note_failure(why)
+        self.report(HANDSHAKE_FAILED)
         server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
         self.transport.close()
         self.wake_at = server.clock() + CLOSE_TIMEOUT  # in case it never reads the alert

@@ -8,6 +8,7 @@ from typing import Final
 
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member
+from trouped.observe.health.schema import FailedConnections
 from trouped.observe.units import counted
 
 FAILED_CONNECTIONS_MIN: Final = 3
@@ -22,8 +23,7 @@ CLIENT_PER_SECOND: Final = 5
 def check(member: Member) -> Iterator[Finding]:
     """Yield the findings about the clients of a member that has answered."""
     name = member.name
-    refused = member.vitals.get("failed_connections")
-    if refused and refused["count"] >= FAILED_CONNECTIONS_MIN:
+    if refused := rejects_connections(member):
         effect = f"Some clients cannot use {name}"
         cause = f"{refused['count']} recent connections to {name} failed: {refused['reason']}"
         remedy = "At a limit, raise `ulimit -n`. For a TLS error, the log names the client."
@@ -46,6 +46,12 @@ def check(member: Member) -> Iterator[Finding]:
             if is_unread
             else "Wait, or let clients list the keys and watch from the list's revision.",
         )
+
+
+def rejects_connections(member: Member) -> FailedConnections | None:
+    """Return a member's failed connections, if they are enough for a finding of their own."""
+    refused = member.vitals.get("failed_connections")
+    return refused if refused and refused["count"] >= FAILED_CONNECTIONS_MIN else None
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:

@@ -33,6 +33,7 @@ def check(member: Member) -> Iterator[Finding]:
             effect=f"Requests through {member.name} may be slow or fail",
             cause=f"{member.name} has injected faults: {listed(shown)}",
             remedy="Run `troupectl heal` there, or wait for the faults to end.",
+            age_seconds=member.fault_seconds,
         )
 
 

@@ -77,7 +77,13 @@ def _leaderless(
             remedy = (
                 f"Run `troupectl doctor` against {whose} too, to rule out a partition. {remedy}"
             )
-        yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
+        unstarted = cluster.replicated.get("unstarted", ())
+        if all(one.id in unstarted for one in cluster.voters if one.name in failed):
+            remedy = "Start the members that were added. Recover the cluster if they cannot start."
+        # Requests hang for up to two election timeouts before a member gives its leader up.
+        age = waited + 2 * cluster.answering[0].election_seconds if waited else None
+        texts = "no quorum", effect, cause, remedy
+        yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", *texts, age_seconds=age)
     elif any(map(_has_waited, cluster.answering)) and not is_short:
         why, remedy = _why_undecided(cluster, failed)
         cause = f"no leader has been elected for {seconds(waited)}, {why}"
@@ -159,6 +165,7 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
             cause=f"{name} has been behind for at least {seconds(behind)}, and has "
             f"{entries} Raft {'entry' if entries == 1 else 'entries'} to apply",
             remedy="If it is not catching up after a restart, check its disk, CPU and network.",
+            age_seconds=behind,
         )
 
 

@@ -6,15 +6,18 @@ from collections.abc import Iterator
 from typing import Final
 
 from trouped.kv.errors import (
+    LEASE_NOT_FOUND,
     NO_SPACE,
     NOT_SUPPORTED_FOR_LEARNER,
     REQUEST_TOO_MANY_REQUESTS,
     Code,
     by_text,
 )
+from trouped.net import refusals
+from trouped.observe.health.clients import rejects_connections
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Member
-from trouped.observe.health.schema import ClientError, FailedCalls, Requests
+from trouped.observe.health.schema import RECURRING_SECONDS, ClientError, FailedCalls, Requests
 from trouped.observe.units import counted, seconds
 
 SERVER_CODES: Final = frozenset(
@@ -29,13 +32,36 @@ CLIENT_FAILURES: Final = 10, 0.5
 
 The other codes, such as NotFound, are answers that correct clients get too.
 """
-RECURRING_SECONDS: Final = 3
-"""An error that one client gets in this many different seconds is reported at any share."""
 ERRORS_SHOWN: Final = 2
 _SPACE: Final = frozenset((Kind.QUOTA_EXCEEDED, Kind.DISK_FULL))
 _DAMAGE: Final = frozenset((Kind.CORRUPT, Kind.DATA_DIFFERS, Kind.DISK_ERRORS, Kind.SPLIT_BRAIN))
 _DELAYS: Final = frozenset(Kind) - {Kind.QUOTA_EXCEEDED}
 _INJECTED_ERRORS: Final = ("fail-calls", "lose-response")
+_HTTP_MEANINGS: Final = {"HTTP 500": "Internal", "HTTP 503": "Unavailable"}
+_SUBJECTS: Final = {"Watch": "watches at", refusals.CONNECTION: "connections to"}
+_OUTCOMES: Final = {
+    refusals.CLOSED: "were closed",
+    refusals.REJECTED: "were rejected",
+    refusals.WAITING: "had to wait",
+}
+_HTTP_PORT: Final = "With --listen-client-http-urls, send the client to one of those."
+_REMEDIES: Final = {
+    refusals.NO_JSON_API: f"Start the member with --enable-grpc-gateway. {_HTTP_PORT}",
+    refusals.NO_V2_API: f"Start the member with --enable-v2, or use v3. {_HTTP_PORT}",
+    refusals.UNKNOWN_HOST: "Add the name that the client uses to --host-whitelist.",
+    refusals.UNKNOWN_METHOD: "Check the client's port, and which release of etcd it needs.",
+    refusals.UNEXPECTED_TLS: "Give the client an http:// endpoint, or the member an https:// URL.",
+    refusals.HANDSHAKE_FAILED: "The member's log has the TLS error.",
+    refusals.TOO_MANY_CONNECTIONS: "Raise `ulimit -n`, or let the clients share connections.",
+    refusals.TOO_MANY_PINGS: "Let the client send keepalive pings only during calls, and less "
+    "often than --grpc-keepalive-min-time, or lower that flag.",
+    refusals.UNREAD_RESPONSES: "Let the client read its responses, or ask for less at once.",
+    refusals.STREAMS_IN_USE: "Raise --max-concurrent-streams, or let the client close streams.",
+    refusals.FUTURE_REVISION: "Restart the client, so that it reads the keys again. After a "
+    "restore, --bump-revision and --mark-compacted make all clients do so.",
+    ("LeaseKeepAlive", "NotFound", LEASE_NOT_FOUND.text): "The client must grant a new lease, and "
+    "renew it well within its TTL.",
+}
 
 
 def check(member: Member) -> Iterator[Finding]:
@@ -45,7 +71,8 @@ def check(member: Member) -> Iterator[Finding]:
     calls = {(one["method"], one["code"]): one for one in requests["failed"]}
     groups: dict[tuple[str, str], list[ClientError]] = {key: [] for key in calls}
     for error in requests.get("errors", ()):
-        groups.setdefault((error["method"], error["code"]), []).append(error)
+        if error["code"] != refusals.REJECTED or not rejects_connections(member):
+            groups.setdefault((error["method"], error["code"]), []).append(error)
     for (method, code), errors in groups.items():
         failed, text = calls.get((method, code)), errors[0]["text"] if errors else ""
         meaning = _meaning(code, text)
@@ -55,16 +82,22 @@ def check(member: Member) -> Iterator[Finding]:
         if not severity or meaning in ORDINARY.get(method, ()):
             continue
         which = "Requests" if severity is Severity.CRITICAL else f"{method} requests"
+        which = "Some clients' requests" if method == refusals.CONNECTION else which
+        effect = f"{which} through {member.name} {'wait' if code == refusals.WAITING else 'fail'}"
+        ages = [one["age_seconds"] for one in errors if "age_seconds" in one]
+        covered = [one.get("age_seconds", 0) for one in errors if one.get("is_rare") and not failed]
         yield Finding(
             Kind.REQUESTS_FAILING,
             severity,
             member.name,
-            brief=f"{method} fails",
-            effect=f"{which} through {member.name} fail",
-            cause=f"{_subject(member, method, failed)} ended with {code} in the last "
-            f"{seconds(requests['seconds'])}{_quoted(errors)}",
+            brief=f"{method} {'waits' if code == refusals.WAITING else 'fails'}",
+            effect=effect,
+            cause=f"{_subject(member, method, failed)} {_OUTCOMES.get(code, f'ended with {code}')} "
+            f"in the last {seconds(max([requests['seconds'], *covered]))}{_quoted(errors)}",
             remedy=_remedy(errors, meaning),
             possible_causes=_possible_causes(member, meaning, text),
+            concerns_leases=method.startswith("Lease"),
+            age_seconds=min(ages, default=None),
         )
 
 
@@ -77,7 +110,8 @@ def _meaning(code: str, text: str) -> str:
     """Return the code that describes an error. Locks and elections send all as Unknown."""
     if text == REQUEST_TOO_MANY_REQUESTS.text:
         return "Unavailable"
-    return next((one.go_name for one in Code if by_text(one, text).number), code)
+    known = (one.go_name for one in Code if by_text(one, text).number)
+    return next(known, _HTTP_MEANINGS.get(code, code))
 
 
 def _severity(requests: Requests, failed: FailedCalls, code: str) -> Severity | None:
@@ -99,18 +133,24 @@ def _severity(requests: Requests, failed: FailedCalls, code: str) -> Severity | 
 def _subject(member: Member, method: str, failed: FailedCalls | None) -> str:
     if failed:
         return f"{failed['count']} of {failed['of']} {method} calls to {member.name}"
-    return f"watches at {member.name}" if method == "Watch" else f"{method} calls to {member.name}"
+    return f"{_SUBJECTS.get(method, f'{method} calls to')} {member.name}"
 
 
 def _quoted(errors: list[ClientError]) -> str:
     parts = []
     for one in errors[:ERRORS_SHOWN]:
         text = f'"{one["text"]}"' if one["text"] else "it"
-        parts.append(f"; {one['client']} got {text} {counted(one['count'], 'time')}")
+        if one["code"] == refusals.WAITING:
+            parts.append(f"; for {one['client']}, {one['text']}")
+        else:
+            parts.append(f"; {one['client']} got {text} {counted(one['count'], 'time')}")
     return "".join(parts) + (", among others" if len(errors) > ERRORS_SHOWN else "")
 
 
 def _remedy(errors: list[ClientError], code: str) -> str:
+    known = (_REMEDIES.get((one["method"], one["code"], one["text"])) for one in errors)
+    if remedies := dict.fromkeys(filter(None, known)):
+        return " ".join(remedies)
     if code in (*TIMEOUTS, "Unavailable"):
         return "`troupectl explain` there shows where requests wait."
     if not errors:
@@ -125,6 +165,9 @@ def _possible_causes(member: Member, code: str, text: str) -> frozenset[Kind]:
     causes: frozenset[Kind] = frozenset()
     if code in (*TIMEOUTS, "Unavailable") or (code == "Unknown" and not text):
         causes = _DELAYS
+    elif text == refusals.FUTURE_REVISION.text:  # the client may know more than this member
+        is_behind = member.vitals.get("behind_seconds") or member.vitals.get("leaderless_seconds")
+        causes = _DELAYS if is_behind else causes
     elif code == "DataLoss":
         causes = _DAMAGE
     elif code == "ResourceExhausted" and text in ("", NO_SPACE.text):

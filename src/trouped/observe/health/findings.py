@@ -142,6 +142,10 @@ class Finding:
     """Whether the finding is about a setting or limit, which no slowness can explain."""
     possible_causes: frozenset[Kind] | None = None
     """The only kinds of fault that can explain it, if its evidence narrows them down."""
+    concerns_leases: bool = False
+    """Whether the finding is about the lessor, or about calls that wait for it."""
+    age_seconds: float | None = None
+    """How long ago it began, if the figures tell."""
     symptoms: tuple[str, ...] = ()
     """What else was observed that this fault explains."""
     progress: CatchUp | None = None

@@ -9,6 +9,8 @@ from typing import Final
 from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.members import Cluster
 
+ONSET_ERROR_SECONDS: Final = 3.0
+"""By how much a symptom may seem older than its cause, since both are sampled."""
 _LATE_ANSWERS: Final = Kind.ENDPOINT_FAILS, Kind.FIGURES_MISSING
 _OUTAGES: Final = Kind.LINK_DOWN, Kind.LINK_ONE_WAY, Kind.LINK_FLAPPING
 _SYMPTOMS: Final = frozenset(kind for kind in Kind if kind.role is Role.SYMPTOM)
@@ -37,7 +39,9 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
 
     roots: list[Finding] = []
     for finding in sorted(findings, key=causes_first):
-        suspects = [one for one in roots if _can_produce(one, finding)]
+        suspects = [
+            one for one in roots if _can_produce(one, finding) and _is_earlier(one, finding)
+        ]
         causes = [one for one in suspects if _explains_locally(one, finding)]
         causes += [one for one in suspects if _explains_elsewhere(cluster, one, finding)]
         if causes:
@@ -48,11 +52,20 @@ def folded(cluster: Cluster, findings: list[Finding]) -> list[Finding]:
     return sorted(roots, key=lambda finding: list(Severity).index(finding.severity))
 
 
+def _is_earlier(cause: Finding, other: Finding) -> bool:
+    """Return False if the figures show that the other finding began before its supposed cause."""
+    if cause.age_seconds is None or other.age_seconds is None:
+        return True
+    return other.age_seconds <= cause.age_seconds + ONSET_ERROR_SECONDS
+
+
 def _can_produce(cause: Finding, other: Finding) -> bool:
     causes = other.possible_causes
     if cause.kind not in (_ONLY_CAUSES.get(other.kind, Kind) if causes is None else causes):
         return False
     if other.kind not in _ONLY_EFFECTS.get(cause.kind, Kind):
+        return False
+    if cause.concerns_leases and other.kind is Kind.REQUESTS_FAILING and not other.concerns_leases:
         return False
     if cause.is_background:
         return other.is_background
@@ -101,5 +114,7 @@ def _with_symptom(cause: Finding, symptom: Finding) -> Finding:
     is_worse = symptom.severity is Severity.CRITICAL and cause.severity is Severity.WARNING
     if is_worse and not (cause.kind.role is Role.ABSENCE and symptom.member == cause.member):
         cause = replace(cause, severity=symptom.severity, effect=symptom.effect)
+    if symptom.kind.role is Role.IMPAIRMENT and symptom.age_seconds is None:
+        cause = replace(cause, age_seconds=None)  # as of a disk that was slow before it hung
     symptoms = dict.fromkeys((*cause.symptoms, symptom.cause, *symptom.symptoms))
     return replace(cause, symptoms=tuple(symptoms))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from math import inf
 from typing import Final
 
 from trouped.observe.health.schema import (
@@ -65,6 +66,13 @@ class Member:
         )
 
     @property
+    def can_commit(self) -> bool:
+        """Whether the member knows a working leader, which proves that there is a quorum."""
+        if self.is_leader:
+            return not self.vitals.get("disk", {}).get("is_log_blocked")
+        return not self.problem and self.raft["role"] == "follower" and bool(self.raft["leader"])
+
+    @property
     def election_seconds(self) -> float:
         """The member's --election-timeout."""
         return float(self.flags.get("election-timeout", 1000)) / 1000
@@ -88,6 +96,12 @@ class Member:
     def had_faults(self) -> bool:
         """Whether its figures cover a time with an injected fault or a breakpoint."""
         return bool(self.vitals.get("faults") or self.vitals.get("ended_faults"))
+
+    @property
+    def fault_seconds(self) -> float | None:
+        """The age of the oldest injected fault, or None if that is unknown or one has ended."""
+        ages = [fault.get("age_seconds", inf) for fault in self.vitals.get("faults", ())]
+        return None if not ages or inf in ages or self.vitals.get("ended_faults") else max(ages)
 
     @property
     def is_starved(self) -> bool:
@@ -139,6 +153,7 @@ class Cluster:
         self.voters = [member for member in self.members if member.id not in learners]
         self.quorum = len(self.voters) // 2 + 1
         self.leader_name = next((one.name for one in self.members if one.is_leader), "")
+        self.can_commit = any(member.can_commit for member in self.members)
         elections = [one.vitals.get("elections", {}).get("count") for one in self.answering]
         self.had_election = any(elections) or not self.leader_name
 

@@ -19,6 +19,7 @@ from trouped.observe.health import (
 from trouped.observe.health.findings import Finding, Kind, Role, Severity
 from trouped.observe.health.folding import folded
 from trouped.observe.health.members import REQUEST_KINDS, Cluster, Member, listed
+from trouped.observe.health.remedies import feasible
 from trouped.observe.units import counted, seconds
 
 OK: Final = "ok"
@@ -77,7 +78,7 @@ def judged(
     return overview | {
         "verdict": _verdict(findings, len(members)),
         "serving": sum(member.name not in disabled for member in members),
-        "findings": [finding.to_json() for finding in findings],
+        "findings": [feasible(cluster, finding).to_json() for finding in findings],
         "checked": [*_checked(cluster), *checked],
         "unchecked": [*_unchecked(cluster), *unchecked],
         "members": [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import combinations
 from math import inf
 from os import EX_IOERR
@@ -34,13 +35,16 @@ _REMEDIES: Final[dict[str, str]] = {
     "--peer-trusted-ca-file. Overwritten files need no restart.",
     Failure.OTHER: "Correct what the error names. The logs of {dialler} and {peer} say more.",
     Failure.REFUSED: "Start {peer}; if it exits, its log says why. If it runs, correct its "
-    "--listen-peer-urls, or run `etcdctl member update {id} --peer-urls=URL` with its new address.",
-    Failure.UNREACHABLE: "Check {peer}'s host and address, and the routes and firewalls to it. "
-    "If it is lost, replace it.",
+    "--listen-peer-urls.",
+    Failure.UNREACHABLE: "Check {peer}'s host and address, and the routes and firewalls to it.",
     Failure.SILENT: "Run `troupectl doctor` with {peer}'s endpoint too. It may be frozen, unable "
     "to connect back, or in another cluster.",
 }
 """By the step at which a link fails, the most telling first."""
+_WITH_QUORUM: Final[dict[str, str]] = {
+    Failure.REFUSED: " If it has moved, run `etcdctl member update {id} --peer-urls=URL`.",
+    Failure.UNREACHABLE: " If it is lost, replace it.",
+}
 
 
 def check_cluster(cluster: Cluster) -> Iterator[Finding]:
@@ -69,7 +73,8 @@ def link_error(one: Member, other: Member) -> tuple[str, str]:
         for dialler, peer in ((other, one), (one, other)):
             link = dialler.links.get(peer.id)
             if link and link.get("error") and failure == link.get("failure"):
-                advice = remedy.format(dialler=dialler.name, peer=peer.name, id=peer.id)
+                more = _WITH_QUORUM.get(failure, "") if one.can_commit or other.can_commit else ""
+                advice = (remedy + more).format(dialler=dialler.name, peer=peer.name, id=peer.id)
                 return f" ({dialler.name}: {link['error']})", advice
     return "", f"Check that {one.name} runs, and read its log and {other.name}'s."
 
@@ -102,7 +107,8 @@ def _failure(member: Member, observers: list[Member]) -> Finding | None:
         return None
     if kind is Kind.CRASH_LOOP and code == EX_IOERR:
         kind, brief = Kind.DISK_ERRORS, "storage failed"
-        remedy = f"See its log and `dmesg`. Repair the volume and start {name}, or replace it."
+        remedy = f"See its log and `dmesg`. Repair the volume and start {name}"
+        remedy += ", or replace it." if any(one.can_commit for one in observers) else "."
         if FILE_SIZE_LIMIT in reason:
             remedy = f"Remove the limit (`ulimit -f`, or LimitFSIZE in systemd), and start {name}."
     return Finding(kind, Severity.WARNING, name, brief, effect, cause, remedy, is_down, is_down)
@@ -130,15 +136,29 @@ def _missing(cluster: Cluster, member: Member, observers: list[Member]) -> Itera
         cause = f"{name}'s transport does not answer, although its raft node does"
         remedy = f"Run `troupectl doctor` with {name}'s endpoint."
     elif member.id in cluster.replicated.get("unstarted", ()):
-        kind, cause = Kind.MEMBER_UNSTARTED, f"{name} was added, but has never started"
+        urls = listed(cluster.replicated.get("unstarted_urls", {}).get(member.id, []))
+        kind = Kind.MEMBER_UNSTARTED
+        cause = f"{name} was added{urls and f' at {urls}'}, but has never started"
         effect = "The cluster has less redundancy than its size suggests"
-        remedy = f"Start it, or run `etcdctl member remove {member.id}`."
+        remedy = _start_or_remove(cluster, member)
     is_out = not is_heard
     if is_out and sum(map(cluster.is_alive, cluster.voters)) == cluster.quorum:
         effect += ", and one more failure stops the cluster"
-    yield Finding(
+    finding = Finding(
         kind, Severity.WARNING, name, "unreachable", effect, cause, remedy, is_out, is_out
     )
+    silences = [one.links[member.id].get("last_seen_seconds") or inf for one in observers]
+    yield replace(finding, age_seconds=max(silences))
+
+
+def _start_or_remove(cluster: Cluster, member: Member) -> str:
+    if cluster.can_commit:
+        return f"Start it, or run `etcdctl member remove {member.id}`."
+    remedy = "Start it with that peer URL. Without a quorum, it cannot be removed."
+    unstarted = cluster.replicated.get("unstarted", ())
+    if sum(one.id not in unstarted for one in cluster.voters) < cluster.quorum:
+        remedy += " If the URL is wrong, restart one running member with --force-new-cluster."
+    return remedy
 
 
 def _silence(member: Member, observers: list[Member]) -> str:

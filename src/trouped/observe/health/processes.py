@@ -51,7 +51,9 @@ def check(member: Member) -> Iterator[Finding]:
     yield from _frozen(member, is_at_limit=bool(limits))
     for name, actor in member.actors.items():
         for finding in _of_actor(member, actor):
-            yield replace(finding, is_background=name in _BACKGROUND)
+            yield replace(
+                finding, is_background=name in _BACKGROUND, concerns_leases=name == "lessor"
+            )
     yield from _other_kills(member)
     if member.is_starting:
         remedy = "Wait. If it does not become ready, its log says why."
@@ -68,9 +70,20 @@ def _of_actor(member: Member, actor: ActorFigures) -> Iterator[Finding]:
     if is_yielding:
         return
     if stall := _stall(member, actor):
-        yield stall
+        yield replace(stall, age_seconds=_stall_seconds(member, actor, stall.kind))
     elif actor["oldest_seconds"] >= _limit(name, BACKLOG_SECONDS):
         yield _backlog(member, actor)
+
+
+def _stall_seconds(member: Member, actor: ActorFigures, kind: Kind) -> float | None:
+    """Return how long an actor has not worked, or None if that is unknown or has been repeated."""
+    if actor["used"]:
+        return None
+    if kind is Kind.DISK_HUNG:
+        return member.raft["sync_seconds"]
+    if member.had_faults:
+        return member.fault_seconds
+    return max(actor["doing_seconds"], actor["oldest_seconds"]) if actor["doing"] else None
 
 
 def _in_transit(member: Member, kind: Kind, state: str, remedy: str) -> Finding:
@@ -227,7 +240,12 @@ def _restarts(member: Member, actor: ActorFigures) -> Finding:
     if (actor["used"] or 0) >= CRASH_LOOP_EXITS:
         return _outage(member, name, kind, brief, cause, remedy)
     effect = f"Requests through {member.name} may have paused or failed"
-    return Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy)
+    finding = Finding(kind, Severity.WARNING, member.name, brief, effect, cause, remedy)
+    # Of several exits, or of one that a stall or a lack of memory led to, the start is unknown.
+    is_sudden = kind is Kind.ACTOR_RESTARTED and actor["used"] == 1 and why == actor["last_exit"]
+    if exited and is_sudden:
+        return replace(finding, age_seconds=member.figures["time"] - exited["ts"])
+    return finding
 
 
 def _other_kills(member: Member) -> Iterator[Finding]:

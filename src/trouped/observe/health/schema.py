@@ -207,6 +207,7 @@ class InjectedFault(TypedDict):
     verb: str
     target: str
     hits: int
+    age_seconds: NotRequired[float]
     seconds_left: float | None
 
 
@@ -231,6 +232,14 @@ class ClientError(TypedDict):
     client: str
     count: int
     seconds: int
+    age_seconds: NotRequired[float]
+    """Since when it has recurred without an unusual pause, up to a minute."""
+    is_rare: NotRequired[bool]
+    """Whether the counts cover all of that time, because the last seconds had too few."""
+
+
+RECURRING_SECONDS: Final = 3
+"""An error that one client gets in this many different seconds is reported at any share."""
 
 
 class Requests(TypedDict):
@@ -382,6 +391,7 @@ class MemberVitals(TypedDict, total=False):
     alarms: list[Alarm]
     learners: list[str]
     unstarted: list[str]
+    unstarted_urls: dict[str, list[str]]
     client_urls: dict[str, list[str]]
     migration: Migration | None
     links: dict[str, LinkDetails]

@@ -140,8 +140,11 @@ def _shortage(member: Member) -> tuple[str, str]:
         remedy = "Raise the user's or project's disk quota (`quota`), or check the storage pool."
         return f"writes get no space, although {_free(member, volume)}", remedy
     is_log = volume and volume["flag"] == "wal-dir"  # which no compaction of keys shrinks
-    remedy = f"{_MORE_SPACE}." if is_log else f"{_MORE_SPACE}, or {_FREE_SPACE}."
-    return _free(member, volume), remedy
+    return _free(member, volume), f"{_MORE_SPACE}." if is_log else _make_room(member)
+
+
+def _make_room(member: Member) -> str:
+    return f"{_MORE_SPACE}, or {_FREE_SPACE}." if member.can_commit else f"{_MORE_SPACE}."
 
 
 def _corrupt(member: Member | None, member_id: str) -> Finding:
@@ -193,7 +196,7 @@ def _limits(member: Member) -> Iterator[Finding]:
             brief="disk nearly full",
             effect=f"Writes through {name} will fail {when or 'when the disk is full'}",
             cause=f"{name}'s database may grow by {size(room)}: {_free(member)}",
-            remedy=f"{_MORE_SPACE}, or {_FREE_SPACE}.",
+            remedy=_make_room(member),
         )
 
 

@@ -252,6 +252,7 @@ class GrpcProxy:
             self._http_endpoints.routes(),
             self._limits(),
             on_rejected=rejected,
+            on_refused=lambda peer, refusal: None,
             on_activity=lambda: None,
             in_turn=loop.call_soon,
             may_accept=lambda _: True,

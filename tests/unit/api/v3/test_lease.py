@@ -91,7 +91,7 @@ def backend() -> Backend:
 
 @pytest.fixture
 def service(backend: Backend) -> LeaseService:
-    return LeaseService(backend, min_ttl=2)
+    return LeaseService(backend, min_ttl=2, on_lost=lambda *_: None)
 
 
 def keep_alive(lease: int) -> bytes:

@@ -1,0 +1,61 @@
+"""Waits and renewals count as clients' errors only if correct clients do not have them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from trouped.actors.gateway.client_waits import ClientWaits
+from trouped.actors.gateway.watch.future_watchers import FutureWatchers
+from trouped.api.v3.ended_leases import LEASES_MAX, EndedLeases
+from trouped.api.v3.watch import WatchStream
+from trouped.kv.watch import Watcher
+from trouped.net import refusals
+
+
+def test_wait_counts_from_its_second_sample_and_never_for_the_next_revision() -> None:
+    counted, full, active = [], ["a:1"], set()
+    future = FutureWatchers(active)
+    hub: Any = SimpleNamespace(starting_after=lambda revision: future.after(revision, 9))
+    errors: Any = SimpleNamespace(refused=lambda *refusal: counted.append(refusal))
+    service: Any = SimpleNamespace(hub=hub, backend=SimpleNamespace(header=None))
+    for peer, start in (("next:1", 11), ("far:1", 12), ("cancelled:1", 99)):
+        call: Any = SimpleNamespace(peer=peer)
+        watcher = Watcher(
+            WatchStream(service, call),
+            0,
+            (b"a", b"b"),
+            start=start,
+            options=0,
+            fragment=False,
+            wants_progress=False,
+        )
+        watcher.next = start
+        active.add(watcher)
+        future.add(watcher)
+    active.remove(watcher)
+    waits = ClientWaits(errors, hub, lambda: full)
+
+    waits.sample(10)
+    assert counted == []
+
+    full.append("b:1")
+    waits.sample(10)
+    assert counted == [("a:1", refusals.STREAMS_IN_USE), ("far:1", refusals.FUTURE_REVISION)]
+
+
+def test_one_renewal_after_a_revocation_is_excused() -> None:
+    ended = EndedLeases()
+    ended.revoked(1)
+
+    assert [ended.renewed(1, may_have_expired=True) for _ in range(2)] == [False, True]
+    assert [ended.renewed(2, may_have_expired=False) for _ in range(2)] == [False, True]
+    assert ended.renewed(3, may_have_expired=True)
+
+
+def test_oldest_revocation_is_forgotten() -> None:
+    ended = EndedLeases()
+    for lease in range(LEASES_MAX + 1):
+        ended.revoked(lease)
+
+    assert ended.renewed(0, may_have_expired=True)
