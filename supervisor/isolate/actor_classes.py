@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import sys
 from importlib import import_module
@@ -9,7 +10,7 @@ from pkgutil import resolve_name
 
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.main import run
-from trouped.supervisor.isolate.errors import IsolatedActorError
+from trouped.supervisor.isolate.errors import IsolatedActorError, UsageError
 from trouped.transport.local.context import ActorContext
 
 
@@ -28,6 +29,16 @@ def class_named(name: str) -> type[Actor]:
     if not (isinstance(found, type) and issubclass(found, Actor)):
         raise IsolatedActorError(f"{name} is not a subclass of Actor")
     return found
+
+
+def check_handlers(actor_class: type[Actor]) -> None:
+    """Raise UsageError for a handler or a hook whose body a call would not run."""
+    kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    for name in (*actor_class._handlers.values(), "on_start", "on_stop", "on_failure"):
+        if any(is_kind(getattr(actor_class, name)) for is_kind in kinds):
+            raise UsageError(
+                f"{actor_class.__name__}.{name} would never run; write it without async or yield"
+            )
 
 
 def arguments_for(actor_class: type[Actor]) -> list[str]:

@@ -36,7 +36,7 @@ def configured(name: str, data_dir: Path, flags: Sequence[str], peers: int) -> C
         defaults.append(f"--backup-url={data_dir.absolute().with_name('backup').as_uri()}")
     if peers:
         check_among(name, stub_peer.MESSAGES, "there are no scripted peers for")
-        others = (f",m{n}=http://127.0.0.{n}:0" for n in range(2, peers + 2))  # never dialled
+        others = (f",m{n}=http://127.0.0.{n}:0" for n in range(2, peers + 2))  # unreachable
         defaults.append(f"--initial-cluster=isolated={ANYWHERE}{''.join(others)}")
     given = {flag.partition("=")[0] for flag in flags}
     kept = [flag for flag in defaults if flag.partition("=")[0] not in given]

@@ -8,9 +8,13 @@ from typing import Any, Final, Protocol
 
 from trouped.actors.contracts import Contract
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
+from trouped.supervisor.isolate.inbox import Inbox
+from trouped.supervisor.isolate.suspicions import Suspicions
 from trouped.transport.shm.table import SharedTable
 
 FATAL_FAULTS: Final = ("kill", "crash", "fsync-fail")
+THREAD_CRASH: Final = "Exception in thread"
+"""How Python begins its report of an exception that has ended a thread."""
 EXPECT_SECONDS: Final = 15.0
 REACTION_SECONDS: Final = 0.01
 """The virtual time in which an actor has reacted to a message."""
@@ -26,10 +30,8 @@ class Isolated(Protocol):
     neighbours: Neighbours
     shm: SharedTable
     heard: list[Heard]
-
-    @property
-    def alive(self) -> bool:
-        """Whether the actor runs."""
+    inbox: Inbox
+    suspicions: Suspicions
 
     @property
     def now(self) -> float:
@@ -43,9 +45,6 @@ class Isolated(Protocol):
 
     def hear(self, seconds: float = 0.0, descriptors: Iterable[int] = ()) -> list[Heard]:
         """Let it run until it sends a message."""
-
-    def expect(self, message_type: type[Any], **fields: Any) -> Any:
-        """Let it run until it sends a matching message."""
 
     def advance(self, seconds: float) -> None:
         """Let it run for a time."""

@@ -29,16 +29,19 @@ from trouped.actors.contracts import CONTRACTS, Contract
 from trouped.actors.messages import Propose, ReadIndex
 from trouped.actors.runtime.base import RESTART_EXIT_CODE, Actor
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
+from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.simulated.environment import Simulation
 from trouped.actors.wire import RETIRED, kind
 from trouped.base.start_error import StartError
-from trouped.environment import Environment
+from trouped.environment import Environment, using
 from trouped.faults.clients.spec import parse_prefix
 from trouped.faults.injector import DISK, inject, validate
 from trouped.faults.verbs import EDGES
 from trouped.net.containment import LOG_MESSAGE
+from trouped.net.durations import duration_in
+from trouped.net.go_syntax import SECOND
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
@@ -50,10 +53,11 @@ from trouped.supervisor.isolate.errors import IsolatedActorError as IsolatedActo
 from trouped.supervisor.isolate.errors import check_among
 from trouped.supervisor.isolate.inbox import Inbox
 from trouped.supervisor.isolate.isolated import EXPECT_SECONDS as EXPECT_SECONDS
-from trouped.supervisor.isolate.isolated import FATAL_FAULTS, REACTION_SECONDS
+from trouped.supervisor.isolate.isolated import FATAL_FAULTS, REACTION_SECONDS, THREAD_CRASH
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.isolate.store import Store
 from trouped.supervisor.isolate.stub_member import StubMember
+from trouped.supervisor.isolate.suspicions import Suspicions
 from trouped.supervisor.isolate.virtual_process import VirtualProcess
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spawn.child import context_of
@@ -61,12 +65,18 @@ from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.data_directory import lock_data_dir
 from trouped.supervisor.startup.member import actor_config, served_urls, write_info
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
+from trouped.supervisor.watchdog import StuckDetector
+from trouped.transport.local import fault_ledger
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
+from trouped.transport.local.fault_ledger import Ledger
 from trouped.transport.shm.table import Cell, SharedTable, State
 
 START_SECONDS: Final = 60.0
 CALL_SECONDS: Final = 60.0
 SETTLE_SECONDS: Final = 0.1
+SKEW_SECONDS: Final = 1.0
+"""In real time, a message can overtake an earlier one to another receiver by this much."""
+STALLING_FAULTS: Final = ("suspend", "break", "hang", "freeze", "slow", "fsync-slow")
 RUNTIME_FILES: Final = ("lock", "run")
 """Files that belong to the process using a data directory and are therefore not copied."""
 VIRTUAL_FAULTS: Final = (
@@ -90,7 +100,7 @@ class IsolatedActor(Running):
 
     With `virtual_time`, the actor runs inside this process, and only while a method waits. All
     durations are then virtual. `actor_class` runs in the place of trouped's own class. `peers` is
-    the number of other members that the test plays for a raft node or a snapshotter.
+    the number of other members that the test plays, or that a transport cannot reach.
     """
 
     def __init__(
@@ -108,13 +118,17 @@ class IsolatedActor(Running):
     ) -> None:
         self.name = name
         self._class = actor_class
+        if actor_class is not None:
+            actor_classes.check_handlers(actor_class)
         self.data_dir = folder / "data"
         self.log_path = folder / "log"
-        self._inbox = Inbox(name, self._turns)
+        self.suspicions = Suspicions()
+        self.inbox = Inbox(name, self._turns, self.suspicions, 0 if virtual_time else SKEW_SECONDS)
         self.process: subprocess.Popen[bytes] | VirtualProcess | None = None
         self.incarnation = 0
         self._is_exit_expected = False
         self._crashes: list[str] = []  # of earlier incarnations, which the test has not noticed
+        self._unchecked: set[Path] = set()  # ledger entries
         self._answers: dict[type[Any], Callable[[Any], object]] = {}
         self._config = configured(name, self.data_dir, flags, peers)
         specs = specs_of(self._config, name, getattr(actor_class, "contract", None))
@@ -149,7 +163,7 @@ class IsolatedActor(Running):
         if not virtual_time:
             ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
         self._view = MemberView(self.run_dir)
-        self._member = StubMember(self, self._config)
+        self._member = StubMember(self, self._config, self._is_alive)
         self.store = Store(self.data_dir / "member" / "db", self._member.submit)
         """The member's keys and leases."""
         self.peers = self._member.peers
@@ -209,7 +223,7 @@ class IsolatedActor(Running):
         deadline = self.now + START_SECONDS
         while not (self.neighbours.introduced and self._is_running()):
             self.hear(0.05)
-            if not self.alive:
+            if not self._is_alive():
                 raise IsolatedActorError(f"{self.name} ended: {self.exit_words()}\n{self.log()}")
             if self.now > deadline:
                 raise IsolatedActorError(f"{self.name} is not up after {START_SECONDS:g} s")
@@ -281,7 +295,13 @@ class IsolatedActor(Running):
 
     @property
     def alive(self) -> bool:
-        """Whether the actor's process exists, even if it is stopped by a signal."""
+        """Whether the actor's process exists, even if it is stopped by a signal.
+
+        Like `exit_words`, it tells the test of an exit.
+        """
+        return self.process is not None and not self.exit_words()
+
+    def _is_alive(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
     def kill(self) -> None:
@@ -290,6 +310,8 @@ class IsolatedActor(Running):
         self._is_exit_expected = True
         if isinstance(self.process, VirtualProcess):
             self.process.kill()
+            with using(self._world):
+                Ledger(self.run_dir).end(lambda _: True, f"{self.name} exited")
         elif self.process is not None:
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
@@ -302,7 +324,7 @@ class IsolatedActor(Running):
         Raises ExpectationError if the actor is still running after `timeout` seconds.
         """
         deadline = self.now + timeout
-        while self.alive:
+        while self._is_alive():
             if self.now > deadline:
                 raise ExpectationError(f"{self.name} still runs after {timeout:g} s")
             self.hear(0.02)
@@ -321,19 +343,28 @@ class IsolatedActor(Running):
 
     def trace(self) -> str:
         """Return the traceback that the actor wrote when it crashed, or "" if there is none."""
+        self.exit_words()  # the test knows of the crash
         if isinstance(self.process, VirtualProcess):
             return self.process.trace()
         return take_trace(self.run_dir, self.name, self.incarnation)
 
     def check(self) -> None:
-        """Let the actor handle what waits. Raises ExpectationError for an unnoticed crash."""
-        until = self.now + SETTLE_SECONDS
-        while self.alive and self.now < until:
+        """Let the actor handle what waits. Raises ExpectationError for a crash or a hang."""
+        ended_at = self.now
+        until = ended_at + SETTLE_SECONDS
+        while self._is_alive() and self.now < until:
             self.hear(until - self.now)
+        self._require_progress()
         self._note_crash()
+        checked = (
+            one for one in fault_ledger.read(self.run_dir) if one.path not in self._unchecked
+        )
+        self.suspicions.judge_faults(checked, ended_at)
         crashes, self._crashes = self._crashes, []
-        lines = self.log_path.read_text(errors="replace").splitlines()
-        if problems := crashes + [line for line in lines if LOG_MESSAGE in line]:
+        log = self.log_path.read_text(errors="replace")
+        if THREAD_CRASH in log:
+            crashes.append(f"{self.name} has lost a thread:\n{log[log.index(THREAD_CRASH) :]}")
+        if problems := crashes + [line for line in log.splitlines() if LOG_MESSAGE in line]:
             raise ExpectationError("\n".join(problems))
 
     def _note_crash(self) -> None:
@@ -360,7 +391,7 @@ class IsolatedActor(Running):
     def _pid_of(self, name: str) -> int:
         if name != self.name:
             raise KeyError(name)
-        return self.process.pid if self.process is not None and self.alive else 0
+        return self.process.pid if self.process is not None and self._is_alive() else 0
 
     # --- time and leadership ----------------------------------------------------------------------
 
@@ -372,7 +403,7 @@ class IsolatedActor(Running):
     def advance(self, seconds: float) -> None:
         """Let time pass, and collect the actor's messages. Raises ExpectationError if it exits."""
         patterns.check_seconds(seconds)
-        until, was_alive = self.now + seconds, self.alive
+        until, was_alive = self.now + seconds, self._is_alive()
         self.hear(seconds)
         while self.now < until:
             self.hear(until - self.now)
@@ -394,16 +425,35 @@ class IsolatedActor(Running):
         patterns.check_seconds(seconds)
         deadline = self.now + seconds
         yield
-        while self.alive and self.now < deadline:
+        while self._is_alive() and self.now < deadline:
             self.hear(min(deadline - self.now, self._poll_seconds))
             yield
         self.hear(0.0)
         yield
+        self._require_progress()
         self._require_alive()
 
     def _require_alive(self) -> None:
-        if not self.alive:
-            raise ExpectationError(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
+        if not self._is_alive():
+            raise self._exit_error()
+
+    def _exit_error(self) -> ExpectationError:
+        return ExpectationError(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
+
+    def _require_progress(self) -> None:
+        """Wait for a running handler. Kill the actor and raise if a member's watchdog would."""
+        process = ProcessState(self.shm, self.name)
+        progress, watchdog = process.progress, StuckDetector(self.shm)
+        watchdog.started(self.name, self.now)
+        while self._is_alive() and process.tag and process.progress == progress:
+            faults = fault_ledger.read(self.run_dir)
+            if any(one.verb in STALLING_FAULTS and one.until > self.now for one in faults):
+                return
+            watchdog.begin_round(self.now)
+            if stuck := watchdog.check(self._spec, self.now):
+                self.kill()
+                raise ExpectationError(f"{self.name} hung in a handler for {stuck.seconds:.0f} s")
+            self.hear(REACTION_SECONDS)
 
     def wait_until(
         self, is_done: Callable[[], object], failure: str, timeout: float = EXPECT_SECONDS
@@ -421,11 +471,11 @@ class IsolatedActor(Running):
     @property
     def heard(self) -> list[Heard]:
         """Messages that the actor has sent and that have not been consumed yet, oldest first."""
-        return self._inbox.heard
+        return self.inbox.heard
 
     @heard.setter
     def heard(self, messages: list[Heard]) -> None:
-        self._inbox.heard = messages
+        self.inbox.heard = messages
 
     def send(
         self, sender: str, message: object, items: int = 1, timeout: float = EXPECT_SECONDS
@@ -440,7 +490,7 @@ class IsolatedActor(Running):
         deadline = self.now + timeout
         while not self.neighbours.is_open(sender):
             self.hear(0.01)
-            if not self.alive or self.now > deadline:
+            if not self._is_alive() or self.now > deadline:
                 state = self.exit_words() or "it runs"
                 raise ExpectationError(f"{self.name} does not listen to {sender} ({state})")
         self._require_alive()
@@ -468,7 +518,7 @@ class IsolatedActor(Running):
             if reply is None or isinstance(reply, Message):  # a response of `store` is no reply
                 continue
             is_sent = self.neighbours.send(one.to, reply)
-            if not is_sent and self.alive and self.neighbours.is_open(one.to):
+            if not is_sent and self._is_alive() and self.neighbours.is_open(one.to):
                 raise ExpectationError(f"the mailbox of {self.name} is full")
         self._member.observe(new)
         return new
@@ -485,18 +535,18 @@ class IsolatedActor(Running):
 
         Each keyword in `fields` names a field of the message, and gives either its expected value
         or a predicate. The matching message is removed from `heard`, the list of unconsumed
-        messages; earlier messages stay there. Raises ExpectationError if no match arrives in time,
-        and UsageError if none ever could.
+        messages. Earlier messages stay there, but matching one of them later is suspicious. Raises
+        ExpectationError if no match arrives in time, and UsageError if none ever could.
         """
         self._check_sent(message_type, to)
-        return self._inbox.expect(patterns.MessagePattern(message_type, fields), to, timeout)
+        return self.inbox.expect(patterns.MessagePattern(message_type, fields), to, timeout)
 
     def expect_request(
         self, kind: str, *, timeout: float = EXPECT_SECONDS, **fields: Any
     ) -> dict[str, Any]:
         """Wait until the actor proposes a request, such as a "compact", and return its fields."""
         self._check_sent(Propose, None)
-        found: dict[str, Any] = self._inbox.expect_request(kind, fields, timeout)
+        found: dict[str, Any] = self.inbox.expect_request(kind, fields, timeout)
         return found
 
     def expect_no(
@@ -504,7 +554,12 @@ class IsolatedActor(Running):
     ) -> None:
         """Raise ExpectationError if the actor sends a matching message in time, or has ended."""
         self._check_sent(message_type, to)
-        self._inbox.expect_no(patterns.MessagePattern(message_type, fields), to, within)
+        self.inbox.expect_no(patterns.MessagePattern(message_type, fields), to, within)
+
+    def expect_no_request(self, kind: str, *, within: float, **fields: Any) -> None:
+        """Raise ExpectationError if the actor proposes a matching request in time, or has ended."""
+        self._check_sent(Propose, None)
+        self.inbox.expect_no_request(kind, fields, within)
 
     def _check_sent(self, message_type: type[Any], to: str | None) -> None:
         patterns.check_sent(self.name, self.contract, self.neighbours.names, message_type, to)
@@ -533,11 +588,14 @@ class IsolatedActor(Running):
             with closing(ControlClient(self.run_dir / f"{self.name}.ctl")) as client:
                 answer = client.ask(command, timeout, **arguments)
         if answer.keys() - {"invalid"} == {"error"}:  # statistics may have such a field too
-            raise ObserveError(answer["error"])
+            self.suspicions.raise_or_note(ObserveError(answer["error"]))
         return answer
 
     def state(self) -> dict[str, Any]:
         """Return the actor's own statistics. Raises ExpectationError if it does not answer."""
+        if self._is_exit_expected and not self._is_alive():
+            self.suspicions.raise_or_note(self._exit_error())
+            return {}
         self._require_alive()
         try:
             return self.ask("stats", EXPECT_SECONDS)
@@ -545,14 +603,27 @@ class IsolatedActor(Running):
             self._require_alive()
             raise ExpectationError(f"{self.name} does not report its state") from None
 
-    def fault(self, verb: str, **arguments: Any) -> dict[str, Any]:
+    def fault(
+        self,
+        verb: str,
+        *,
+        seconds: float | str | None = None,
+        unchecked: bool = False,
+        **arguments: Any,
+    ) -> dict[str, Any]:
         """Inject a fault as `troupectl fault VERB` does. For message faults, `to` is the receiver.
 
-        Raises ObserveError if the fault is rejected.
+        `seconds` is a number, or a duration such as "30s". An `unchecked` fault may hit nothing, or
+        run out. Raises ObserveError if the fault is rejected.
         """
+        if seconds is not None:
+            arguments["for"] = duration_in(seconds, SECOND) if isinstance(seconds, str) else seconds
         to = (arguments.get("to") or "") if verb in EDGES else None
         patterns.check_fault_message(self.name, self.contract, to, arguments.get("type", ""))
+        earlier = {one.path for one in fault_ledger.read(self.run_dir)}
         answer = self._inject(verb, arguments)
+        if unchecked:
+            self._unchecked |= {one.path for one in fault_ledger.read(self.run_dir)} - earlier
         self._is_exit_expected |= verb in FATAL_FAULTS
         return answer
 
@@ -565,7 +636,10 @@ class IsolatedActor(Running):
                 check_among(sender, [*self.neighbours.names, "clients"], "no sender")
             if arguments.get("prefix"):
                 arguments["prefix"] = parse_prefix(arguments["prefix"])
-            return self.ask("fault", verb=verb, **arguments)
+            answer = self.process.ask("fault", {"verb": verb, **arguments})
+            if "error" in answer:
+                raise ObserveError(answer["error"])
+            return answer
         if verb == "heal":  # only this actor and the disk can have faults
             return {"root": self._faults.order({"verb": verb}), self.name: self._healed()}
         to = arguments.pop("to", None)
@@ -575,7 +649,7 @@ class IsolatedActor(Running):
         return inject(self._view, verb, target, **arguments)
 
     def _healed(self) -> dict[str, Any]:
-        return self.ask("fault", verb="heal") if self.alive else {}
+        return self.ask("fault", verb="heal") if self._is_alive() else {}
 
     def set_metric(self, name: str, word: Slot | int, value: int) -> None:
         """Set a shared-memory value of the stub actor `name`, for the real actor to read.

@@ -202,7 +202,7 @@ class Script:
         while True:
             left = until - self._actor.now
             actor.hear(max(0.0, left), () if descriptor < 0 else (descriptor,))
-            heard, actor.heard = actor.heard, []
+            heard = actor.inbox.drain()
             for one in heard:
                 self._show_message(one)
             if not heard or descriptor >= 0 or left <= 0:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, Final
 
@@ -37,6 +38,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.isolate.errors import RequestError, UsageError
 from trouped.supervisor.isolate.inbox import Inbox, Turns
 from trouped.supervisor.isolate.isolated import REACTION_SECONDS, Isolated
+from trouped.supervisor.isolate.patterns import MessagePattern
 from trouped.supervisor.isolate.requests import raise_failure
 from trouped.supervisor.isolate.stub_applier import StubApplier
 from trouped.supervisor.isolate.stub_peer import StubPeer
@@ -52,7 +54,8 @@ NEED_MEMBERS: Final = ("gateway", "transport", "archiver", "mirror")
 class StubMember:
     """Does for the isolated actor what its raft node and its applier would do."""
 
-    def __init__(self, actor: Isolated, config: Config) -> None:
+    def __init__(self, actor: Isolated, config: Config, is_alive: Callable[[], bool]) -> None:
+        self._is_alive = is_alive
         self._actor = actor
         self._config = config
         self._raft = RaftStateWriter(actor.shm)
@@ -86,7 +89,7 @@ class StubMember:
         actor = self._actor
         for member in self._initial_members():
             if member.name != self._config.name:
-                inbox = Inbox(actor.name, turns)
+                inbox = Inbox(actor.name, turns, actor.suspicions)
                 self.peers.append(StubPeer(actor, member.name, member.id, inbox, self.peers))
         if actor.name == "raft-node":
             TransportStateWriter(actor.shm).standing = MembershipStatus.NEW
@@ -98,7 +101,18 @@ class StubMember:
             for peer in self.peers if type(one.message) is PeerMessages else ():
                 peer.deliver(one.message)
         if self._failures:
-            raise_failure(self._failures.pop(0))
+            self._has_failed(self._failures.pop(0))
+
+    def _has_failed(self, result: object) -> bool:
+        """Raise RequestError for a failure, unless the test may ignore it."""
+        try:
+            raise_failure(result)
+        except RequestError as error:
+            if self._actor.name not in ("applier", "raft-node"):  # every release raised it
+                raise
+            self._actor.suspicions.raise_or_note(error)
+            return True
+        return False
 
     def lead(self) -> None:
         """Make the member the leader of a new term."""
@@ -146,7 +160,7 @@ class StubMember:
 
         def is_ready() -> bool:
             while commits and any(type(one.message) is Propose for one in actor.heard):
-                self.submit(actor.expect(Propose).batch)
+                self.submit(actor.inbox.take(MessagePattern(Propose, {}), None, 0).batch)
             return bool(gateway.ready)
 
         if not gateway.ready:
@@ -189,9 +203,7 @@ class StubMember:
         else:
             results, messages = self._stub_applier().apply(self._term(), batch)
             self._tell("applier", *messages)
-        for result in () if decoded.session else results:
-            raise_failure(result)
-        return results
+        return [] if not decoded.session and any(map(self._has_failed, results)) else results
 
     def _propose(self, proposal: Propose) -> None:
         actor, deadline = self._actor, self._actor.now + LEADER_SECONDS
@@ -199,7 +211,8 @@ class StubMember:
         actor.send("gateway-0", proposal)
         while not self._raft.leader:  # Raft drops it, unless an earlier message elects one
             if actor.now > deadline:
-                raise RequestError(NO_LEADER.code, NO_LEADER.text)
+                actor.suspicions.raise_or_note(RequestError(NO_LEADER.code, NO_LEADER.text))
+                return
             actor.advance(REACTION_SECONDS)
 
     def _may_lose_results(self) -> bool:
@@ -246,7 +259,7 @@ class StubMember:
         """Send those of the messages that the actor receives from `sender`, if it runs."""
         actor = self._actor
         for message in messages:
-            if actor.alive and type(message) in actor.contract.receives.get(kind(sender), ()):
+            if self._is_alive() and type(message) in actor.contract.receives.get(kind(sender), ()):
                 actor.send(sender, message)
 
     def _term(self) -> int:

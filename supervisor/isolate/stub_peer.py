@@ -27,6 +27,7 @@ from trouped.transport.peers.lanes import Lane
 MESSAGES: Final[dict[str, tuple[type, ...]]] = {
     "raft-node": tuple(cls for cls in raft.PEER_MESSAGES if cls is not raft.MsgSnap),
     "snapshotter": (transfer.Offer, transfer.Accept, transfer.Chunk, transfer.Ack, transfer.Done),
+    "transport": (),  # its peers only have IDs
 }
 """What each of these actors exchanges with its counterpart on a peer."""
 

@@ -5,4 +5,4 @@ docs/reference/pytest.md describes its fixtures, methods and options.
 
 
 class FaultWarning(UserWarning):
-    """An injected fault hit nothing, or ran out before the test ended."""
+    """The test may prove nothing: for example, a fault hit nothing, or an answer was ignored."""

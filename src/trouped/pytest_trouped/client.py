@@ -69,6 +69,10 @@ class CallError(Exception):
         self.answer = answer
 
 
+class IgnoredAnswerError(AssertionError):
+    """A call failed, and the test never awaited its answer. A valid test may do that."""
+
+
 class Client:
     """One connection to one endpoint (`host:port`)."""
 
@@ -139,12 +143,13 @@ class Client:
         call.add_done_callback(finish)
 
     def check(self) -> None:
-        """Raise the error of a callback, or AssertionError for a failure that was never awaited."""
+        """Raise the error of a callback, or else IgnoredAnswerError."""
         if self._callback_error is not None:
             raise self._callback_error
         for call, name in list(self._unread.items()):
             if call.done() and not (answer := _answer_of(call)).ok:
-                raise AssertionError(f"a {name} failed, and the test never awaited it: {answer}")
+                text = f"a {name} failed, and the test never awaited it: {answer}"
+                raise IgnoredAnswerError(text)
 
     def _stub(self, request: Message) -> Any:
         check_among(type(request), METHODS, "no unary call takes a")

@@ -11,13 +11,13 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from trouped.actors.contracts import CONTRACTS
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import TIMEOUT_SECONDS, Client
+from trouped.pytest_trouped.client import TIMEOUT_SECONDS, Client, IgnoredAnswerError
 from trouped.pytest_trouped.client_faults import ClientFaults
 from trouped.pytest_trouped.member import Member, distro_binary, freeze_all, signal_all
 from trouped.supervisor.isolate.errors import UsageError, check_among
@@ -149,6 +149,9 @@ class Cluster(LocalCluster[ClusterMember]):
         for member in self.members:
             member.check()
         for client in self._clients.values():
+            with suppress(IgnoredAnswerError):  # it must not hide another client's real failure
+                client.check()
+        for client in self._clients.values():
             client.check()
 
     def close_clients(self) -> None:
@@ -233,6 +236,7 @@ class Cluster(LocalCluster[ClusterMember]):
         """SIGKILL one actor of a member and return its pid."""
         pid = member.actor(name)
         member.crashes.allow_exit()
+        member.exits.allow(name)
         os.kill(pid, signal.SIGKILL)
         return pid
 
@@ -249,6 +253,7 @@ class Cluster(LocalCluster[ClusterMember]):
                 member.thaw()
         else:
             pid = member.actor(actor)
+            member.exits.allow(actor)  # the watchdog may replace it
             freeze_all([pid])
             try:
                 yield

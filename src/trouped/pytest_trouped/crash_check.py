@@ -6,10 +6,11 @@ import re
 from typing import Final
 
 from trouped.net.containment import LOG_MESSAGE
+from trouped.supervisor.isolate.isolated import THREAD_CRASH
 from trouped.supervisor.local.member import LocalMember
 
 _CRASH: Final = re.compile(f"actor crashed|{LOG_MESSAGE}|killed by SIG(SEGV|ABRT|BUS|ILL|FPE)")
-_EXIT: Final = re.compile("actor .*, stopping the member")
+_EXIT: Final = re.compile(f"actor .*, stopping the member|{THREAD_CRASH}")
 _INJECTED: Final = re.compile("InjectedFaultError|FailpointPanicError")
 
 
@@ -24,6 +25,11 @@ class CrashCheck:
     def allow_exit(self) -> None:
         """Note a fault that can make the supervisor give up."""
         self._may_exit = True
+
+    @property
+    def may_exit(self) -> bool:
+        """Whether the test has injected such a fault."""
+        return self._may_exit
 
     def forget(self) -> None:
         """Accept all that has happened so far."""

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import threading
-from pathlib import Path
 from typing import Final
 
 from trouped.pytest_trouped.injected import Injected
-from trouped.transport.local import fault_ledger
 
 
 class FaultCheck:
@@ -17,7 +15,6 @@ class FaultCheck:
         self._lock = threading.Lock()
         self._faults: list[Injected] = []
         self._watchers: dict[str, int] = {}
-        self._isolated: list[str] = []
 
     def add(self, fault: Injected) -> None:
         """Check a fault that lasts for a time."""
@@ -29,12 +26,6 @@ class FaultCheck:
         """Check a fault that cancels watchers. A test may repeat it until it finds one."""
         with self._lock:
             self._watchers[description] = self._watchers.get(description, 0) + watchers
-
-    def add_isolated(self, run_dir: Path) -> None:
-        """Check the faults of an isolated actor, after the test."""
-        missed = (fault for fault in fault_ledger.read(run_dir) if not fault.hits)
-        with self._lock:
-            self._isolated += [f"{fault.verb} {fault.target}".rstrip(" :") for fault in missed]
 
     def refresh(self) -> None:
         """Note how faults have ended while their members still know, and drop the sound ones."""
@@ -53,7 +44,6 @@ class FaultCheck:
         with self._lock:
             faults, self._faults = self._faults, []
             watchers, self._watchers = self._watchers, {}
-            isolated, self._isolated = self._isolated, []
         missed = [
             f"the fault {fault.description} hit nothing, so it tested nothing; "
             "check its arguments, or call .unchecked() on it"
@@ -65,7 +55,6 @@ class FaultCheck:
             for description, count in watchers.items()
             if not count
         ]
-        missed += [f"the fault {name} hit nothing, so it tested nothing" for name in isolated]
         expired = [
             f"the fault {fault.description} {fault.expiry}, before the test ended; "
             "raise seconds=, end it sooner, or call .unchecked() on it"

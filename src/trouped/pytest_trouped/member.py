@@ -17,6 +17,7 @@ from trouped.kv.errors import USER_EMPTY
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.crash_check import CrashCheck
 from trouped.pytest_trouped.debugger import Debugger
+from trouped.pytest_trouped.exit_check import ExitCheck
 from trouped.pytest_trouped.fault_check import CHECK
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.local.member import (
@@ -62,6 +63,7 @@ class Member(LocalMember):
     ) -> None:
         super().__init__(folder, binary or trouped_binary(), flags, name, environ)
         self.crashes = CrashCheck(self)
+        self.exits = ExitCheck(self, self.crashes)
 
     @property
     def faults(self) -> Faults:
@@ -74,13 +76,15 @@ class Member(LocalMember):
         return Debugger(self.view)
 
     def kill(self) -> float:
-        """Note which faults have run out, and SIGKILL the member; see LocalMember."""
+        """Note which faults and processes have ended, and SIGKILL the member; see LocalMember."""
         CHECK.refresh()
+        self.exits.refresh()
         return super().kill()
 
     def terminate(self, timeout: float = ENDED_SECONDS) -> int:
-        """Note which faults have run out, and SIGTERM the member; see LocalMember."""
+        """Note which faults and processes have ended, and SIGTERM the member; see LocalMember."""
         CHECK.refresh()
+        self.exits.refresh()
         return super().terminate(timeout)
 
     def wait_ready(self, timeout: float = READY_SECONDS) -> None:
@@ -89,6 +93,7 @@ class Member(LocalMember):
             super().wait_ready(timeout)
         except MemberError:
             self.crashes.forget()
+            self.exits.forget()
             raise
 
     def wait_exit(self, timeout: float = READY_SECONDS) -> int:
@@ -100,6 +105,7 @@ class Member(LocalMember):
         except subprocess.TimeoutExpired:
             raise MemberError(f"{self.name} still runs after {timeout:g} s") from None
         self.crashes.forget()
+        self.exits.forget()
         return code
 
     def check(self) -> None:

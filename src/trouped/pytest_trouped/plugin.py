@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import pytest
 
@@ -39,6 +39,16 @@ CHECKS = pytest.StashKey[list[Callable[[], None]]]()
 """Functions that raise AssertionError for a crash or a failure that the test has not noticed."""
 
 
+class Findings(NamedTuple):
+    """What the checks have found to be only suspicious."""
+
+    missed_faults: list[str]
+    suspicions: list[str]
+
+
+FINDINGS = pytest.StashKey[Findings]()
+
+
 class IsolatedActors(Protocol):
     """The type of the `isolated_actor` fixture."""
 
@@ -58,8 +68,11 @@ class IsolatedActors(Protocol):
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the option that makes a fault without hits a failure."""
-    text = "fail a test if one of its injected faults hit nothing"
+    """Register the options that turn warnings into failures."""
+    text = "fail a suspicious test, such as one whose fault ran out or that ignored an answer"
+    parser.getgroup("trouped").addoption("--trouped-strict", action="store_true", help=text)
+    parser.addini("trouped_strict", text, type="bool", default=False)
+    text = "a part of --trouped-strict: fail a test if one of its faults hit nothing"
     parser.getgroup("trouped").addoption("--trouped-strict-faults", action="store_true", help=text)
     parser.addini("trouped_strict_faults", text, type="bool", default=False)
 
@@ -93,8 +106,9 @@ def _refuse_marker(argument: str, word: str) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Report unnoticed crashes and failures, and the faults that hit nothing or ran out."""
+    """Fail a test for unnoticed crashes, and report what is suspicious about it."""
     __tracebackhide__ = True
+    findings = item.stash.setdefault(FINDINGS, Findings([], []))
     try:
         result = yield
         for check in item.stash.get(CHECKS, []):
@@ -104,14 +118,21 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         item.add_report_section("call", "faults", "\n".join(missed + expired))
         raise
     missed, expired = _take_fault_messages()
-    option = "trouped_strict_faults"
-    is_strict = item.config.getoption(option) or item.config.getini(option)
-    if missed and is_strict and not item.get_closest_marker("xfail"):  # xfail would hide it
-        pytest.fail("\n".join(missed + expired), pytrace=False)
+    missed += findings.missed_faults
+    messages = missed + expired + findings.suspicions
+    fails = (messages and _is_set(item, "trouped_strict")) or (
+        missed and _is_set(item, "trouped_strict_faults")
+    )
+    if fails and not item.get_closest_marker("xfail"):  # xfail would hide it
+        pytest.fail("\n".join(messages), pytrace=False)
     line = (item.location[1] or 0) + 1
-    for message in missed + expired:
+    for message in messages:
         warnings.warn_explicit(message, FaultWarning, str(item.path), line)
     return result
+
+
+def _is_set(item: pytest.Item, option: str) -> bool:
+    return bool(item.config.getoption(option) or item.config.getini(option))
 
 
 def pytest_runtest_logfinish() -> None:
@@ -144,7 +165,6 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
 
     Every actor that it has started is killed after the test.
     """
-    from trouped.pytest_trouped.fault_check import CHECK
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
     started: list[IsolatedActor] = []
@@ -154,8 +174,8 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
         actor = IsolatedActor(name, folder, **arguments)
         started.append(actor)
         _register_log(request, f"log of {folder.name}", actor.log)
-        _register_check(request, actor.check)
-        _register_check(request, lambda: CHECK.add_isolated(actor.run_dir))
+        _register_check(request, lambda: _check_isolated(request, actor))
+        actor.suspicions.is_lenient = not _is_set(request.node, "trouped_strict")
         return actor.start()
 
     yield start
@@ -180,7 +200,7 @@ def member_client(request: pytest.FixtureRequest, member: Member) -> Iterator[Cl
     from trouped.pytest_trouped.client import Client
 
     with Client(member.endpoint) as client:
-        _register_check(request, client.check)
+        _register_check(request, lambda: _check_calls(request, client))
         yield client
 
 
@@ -233,7 +253,7 @@ def shared_member_client(request: pytest.FixtureRequest, shared_member: Member) 
     from trouped.pytest_trouped.client import Client
 
     with Client(shared_member.endpoint) as client:
-        _register_check(request, client.check)
+        _register_check(request, lambda: _check_calls(request, client))
         yield client
 
 
@@ -268,7 +288,30 @@ def _watch(request: pytest.FixtureRequest, store: Member | Cluster) -> None:
     """Check a member or a cluster after the test, but not for what earlier tests have done."""
     for one in getattr(store, "members", [store]):
         one.crashes.forget()
-    _register_check(request, store.check)
+        one.exits.watch()
+
+    def check() -> None:
+        _check_calls(request, store)
+        for one in getattr(store, "members", [store]):
+            request.node.stash[FINDINGS].suspicions.extend(one.exits.suspicions())
+
+    _register_check(request, check)
+
+
+def _check_calls(request: pytest.FixtureRequest, checked: Client | Member | Cluster) -> None:
+    from trouped.pytest_trouped.client import IgnoredAnswerError
+
+    try:
+        checked.check()
+    except IgnoredAnswerError as error:
+        request.node.stash[FINDINGS].suspicions.append(str(error))
+
+
+def _check_isolated(request: pytest.FixtureRequest, actor: IsolatedActor) -> None:
+    actor.check()
+    findings = request.node.stash[FINDINGS]
+    findings.missed_faults.extend(actor.suspicions.missed_faults)
+    findings.suspicions.extend(actor.suspicions.expired_faults + actor.suspicions.found)
 
 
 def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:

@@ -55,7 +55,7 @@ def test_the_test_kits_page_shows_the_examples_that_it_names() -> None:
     text = (ROOT / "docs/observe/test-kit.md").read_text()
     examples = [(ROOT / name).read_text() for name in re.findall(r"`(examples/\S+)`", text)]
 
-    assert len(examples) == 5
+    assert len(examples) == 6
     for example in examples:
         assert example.count("\n") <= 15
         assert example.partition('"""\n')[2].lstrip() in text

@@ -105,7 +105,7 @@ def test_wrong_arguments_start_nothing(tmp_path):
         "flags must be a list, such as ['--x']"
     )
     assert refusal(UsageError, IsolatedActor, "lessor", tmp_path, peers=2) == (
-        "there are no scripted peers for 'lessor'; choose from raft-node, snapshotter"
+        "there are no scripted peers for 'lessor'; choose from raft-node, snapshotter, transport"
     )
     assert refusal(UsageError, check_among, 1, [], "no") == "no 1; none fits"
     assert not [*tmp_path.iterdir()]

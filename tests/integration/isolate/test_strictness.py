@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from trouped.actors import messages as m
+from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.metrics.layout import RaftMetric
+from trouped.actors.runtime.base import handles
 from trouped.actors.shared.raft_state import RaftState
+from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe.member_view import ObserveError
-from trouped.pytest_trouped.fault_check import FaultCheck
 from trouped.supervisor.isolate.errors import ExpectationError, UsageError
 from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
@@ -55,8 +57,8 @@ def test_what_can_never_match_is_refused_with_what_can(lessor):
 def test_a_refused_command_or_option_raises(lessor):
     with pytest.raises(ObserveError):
         lessor.ask("statistics")
-    with pytest.raises(ObserveError, match="does not take seconds"):
-        lessor.fault("suspend", seconds=60)
+    with pytest.raises(ObserveError, match="does not take minutes"):
+        lessor.fault("suspend", minutes=1)
 
 
 def test_a_receiver_may_be_named_as_in_the_contract(isolated_actor):
@@ -106,12 +108,105 @@ def test_an_awaited_or_injected_exit_passes(lessor):
     assert not lessor.alive
 
 
-def test_a_fault_without_hits_is_reported(lessor):
+@pytest.mark.parametrize("look", [lambda a: not a.alive, lambda a: a.trace()])
+def test_a_crash_that_the_test_has_seen_passes(lessor, look):
+    lessor.send("raft-node", FATAL)
+    lessor.hear(1)
+
+    assert look(lessor)
+    lessor.check()
+
+
+def test_faults_that_miss_or_run_out_are_suspicious(lessor):
     lessor.fault("drop", to="raft-node")
-    lessor.fault("suspend")
-    check = FaultCheck()
+    lessor.fault("suspend", seconds="2s")
+    lessor.fault("delay", to="raft-node", seconds=1, unchecked=True)
+    lessor.fault("slow", ms=1, seconds=60)
+    lessor.advance(5)
+    lessor.start().advance(100)  # the restart has ended the slowness
 
-    check.add_isolated(lessor.run_dir)
+    lessor.check()
 
-    (missed,), _ = check.take()
+    (missed,), (expired,) = lessor.suspicions.missed_faults, lessor.suspicions.expired_faults
     assert "drop lessor:raft-node hit nothing" in missed
+    assert "suspend lessor ran out after 2 s" in expired
+
+
+def test_a_batch_is_consumed_with_its_last_request(lessor):
+    lessor.store.grant(1, ttl=3)
+    lessor.store.grant(2, ttl=3)
+    lessor.lead()
+    lessor.answers(m.Propose, lessor.store.commit)
+    lessor.expect_request("lease_expire", ID=2)
+
+    assert [one.message.count for one in lessor.heard] == [2]
+    lessor.expect_no_request("lease_expire", ID=2, within=30)
+    with pytest.raises(ExpectationError, match=r'lessor has proposed .*"ID": 1'):
+        lessor.expect_no_request("lease_expire", within=0)
+    lessor.expect_request("lease_expire", ID=1)
+    lessor.expect_no(m.Propose, within=30)
+    assert not lessor.suspicions.found
+
+
+def test_a_match_out_of_order_is_suspicious(lessor):
+    lessor.lead()
+    lessor.answers(m.Propose, lessor.store.commit)
+    for lease, ttl in enumerate((3, 5, 7, 60), 1):
+        lessor.store.grant(lease, ttl=ttl)
+    lessor.advance(10)
+    lessor.keep_alive(4)  # the kit's own messages do not count
+    lessor.expect_request("lease_expire", ID=1)
+    lessor.expect_request("lease_expire", ID=3)
+    assert not lessor.suspicions.found
+
+    lessor.expect(m.Propose)
+
+    (found,) = lessor.suspicions.found
+    assert found.startswith("Propose() matched a message that lessor had sent before the match of")
+
+
+def test_the_order_of_messages_to_different_receivers_counts(lessor):
+    lessor.lead()
+    lessor.store.grant(1, ttl=3)
+    lessor.advance(4)
+    lessor.send("gateway-0", m.LeaseAsk("gateway-0", [1], [9], bytes([m.LeaseKind.RENEW])))
+
+    lessor.expect(m.LeaseTold)
+    lessor.expect_request("lease_expire")
+
+    assert len(lessor.suspicions.found) == 1
+
+
+class Broken(LessorActor):
+    @handles(m.Noise)
+    def ignore(self, message):
+        if message == m.Noise(b"hang"):
+            env.sleep(3600)
+        env.start_thread("job", lambda: 1 / 0)
+
+
+@pytest.mark.parametrize("step", [lambda a: a.expect_no(m.Propose, within=1), lambda a: a.check()])
+def test_a_hanging_actor_is_not_a_quiet_one(isolated_actor, step):
+    actor = isolated_actor("lessor", actor_class=Broken, virtual_time=True)
+    actor.send("raft-node", m.Noise(b"hang"))
+
+    with pytest.raises(ExpectationError, match="lessor hung in a handler for 4 s"):
+        step(actor)
+
+
+@pytest.mark.e2e
+def test_a_lost_thread_is_a_crash_in_real_time(tmp_path):
+    with IsolatedActor("lessor", tmp_path, actor_class=Broken) as actor:
+        actor.send("raft-node", m.Noise(b""))
+        actor.wait_until(lambda: "ZeroDivisionError" in actor.log(), "has not lost its thread")
+
+        with pytest.raises(ExpectationError, match="lessor has lost a thread"):
+            actor.check()
+
+
+def test_a_handler_that_would_never_run_is_refused(tmp_path):
+    class Asynchronous(LessorActor):
+        async def tick(self, message): ...
+
+    with pytest.raises(UsageError, match=r"Asynchronous\.tick would never run"):
+        IsolatedActor("lessor", tmp_path, actor_class=Asynchronous)

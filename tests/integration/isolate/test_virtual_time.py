@@ -178,7 +178,7 @@ def test_a_stall_does_not_count_against_a_lease(lessor, ttl):
     lessor.store.grant(7, ttl=ttl)
     lessor.advance(5)
 
-    lessor.fault("suspend", **{"for": 20})
+    lessor.fault("suspend", seconds=20, unchecked=True)
 
     lessor.expect_no(Propose, within=ttl + 14.9)
     lessor.expect_request("lease_expire", ID=7, timeout=1.5)

@@ -52,6 +52,17 @@ def test_injected(shared_member):
     before = shared_member.faults.incarnation("applier")
     shared_member.faults.crash("applier")
     shared_member.faults.wait_restarted("applier", before)
+
+def test_killed_children(shared_member):
+    before, pids = shared_member.faults.incarnation("compactor"), shared_member.actors()
+    os.kill(pids["zygote"], signal.SIGKILL)
+    os.kill(pids["compactor"], signal.SIGKILL)
+    shared_member.faults.wait_restarted("compactor", before)
+    shared_member.kill()
+
+def test_killed_supervisor(shared_member):
+    os.kill(shared_member.pid, signal.SIGKILL)
+    shared_member.process.wait()
 """
 
 
@@ -61,8 +72,55 @@ def test_unnoticed_failures_fail_their_own_test(tmp_path):
 
     _, printed = run_pytest(tmp_path, "-rp")
 
-    assert "4 failed, 1 passed" in printed, printed
+    assert "3 failed, 4 passed, 4 warnings" in printed, printed
     assert "PASSED test_it.py::test_injected" in printed
+    assert "FaultWarning: a PutRequest failed, and the test never awaited it" in printed
+    for name in ("compactor", "zygote", "supervisor"):
+        assert f"FaultWarning: the {name} of m1 has ended" in printed
+
+
+SUSPICIOUS = """
+import pytest
+from trouped.supervisor.isolate.errors import RequestError
+
+@pytest.fixture
+def applier(isolated_actor):
+    return isolated_actor("applier", virtual_time=True)
+
+def test_ignored_error(applier):
+    applier.store.put("a", lease=9)
+    assert applier.store.get("a") is None
+
+def test_caught_error(applier):
+    with pytest.raises(RequestError):
+        applier.store.put("a", lease=9)
+    pytest.raises(RequestError, applier.store.revoke, 9)
+
+def test_expired_fault(applier):
+    applier.fault("suspend", seconds=1)
+    applier.store.put("a")
+
+def test_missed_fault(applier):
+    applier.fault("drop", to="lessor")
+"""
+
+
+@pytest.mark.e2e
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "summary"),
+    [
+        ([], "4 passed, 3 warnings"),
+        (["--trouped-strict-faults"], "1 failed, 3 passed, 2 warnings"),
+        (["--trouped-strict"], "3 failed, 1 passed in"),
+    ],
+)
+def test_a_suspicious_test_fails_only_on_request(tmp_path, options, summary):
+    (tmp_path / "test_it.py").write_text(SUSPICIOUS)
+
+    _, printed = run_pytest(tmp_path, *options)
+
+    assert summary in printed, printed
 
 
 @pytest.mark.e2e

@@ -25,7 +25,7 @@ SCRIPT = re.compile(r"^```jsonl isolate=(\S+)\n(.*?)^```", re.M | re.S)
 def test_the_first_two_examples_pass(guide: str, tmp_path: Path) -> None:
     for number in (0, 1):
         (tmp_path / f"test_example_{number}.py").write_text(EXAMPLES[guide][number])
-    strict = ["--trouped-strict-faults"] if guide == "today" else []
+    strict = ["--trouped-strict"] if guide == "today" else []
 
     code, printed = run_pytest(tmp_path, "--strict-markers", *strict)
 
@@ -50,7 +50,7 @@ def test_the_examples_for_one_actor_pass(tmp_path: Path) -> None:
         if not any(code in path.read_text() for path in tmp_path.glob("*.py")):
             (tmp_path / f"test_page_{number}.py").write_text(code)
 
-    code, printed = run_pytest(tmp_path)
+    code, printed = run_pytest(tmp_path, "--trouped-strict")
 
     assert (code, "14 passed" in printed) == (0, True), printed
 
