@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
@@ -15,6 +16,7 @@ from tests.support.figures import Figure
 from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.cluster import enable_auth
 from tests.support.observe.page import count, fill, open_section, shows, sign_in, texts
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -155,6 +157,46 @@ def test_history_crosses_deletions_and_ends_at_the_compaction(
 
 
 @pytest.mark.long
+def test_a_key_is_explained_as_by_troupectl(
+    member: Member, browser: Browser, capsys: pytest.CaptureFixture[str]
+) -> None:
+    put_all(member, {b"/why/a&b=%41+ \xff" + MARKUP: b""})
+    open_keys(browser, member)
+
+    value_of(browser, r"/why/a&b=%41+ \xff" + MARKUP.decode())
+
+    browser.until(shows("#key-activity dd", "127.0.0.1"))  # the writer, so the bytes arrived intact
+    key = os.fsdecode(b"/why/a&b=%41+ \xff" + MARKUP)
+    assert run(["explain", key, "--json", f"--endpoints={member.url}"]) == 0
+    lines = json.loads(capsys.readouterr().out)["lines"]
+    assert browser.evaluate(texts("#key-activity dt")) == [one["label"] for one in lines]
+    assert browser.evaluate(count("img")) == 0
+    browser.check_no_problems()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("status", [200, 403, 404])
+def test_an_explanation_stays_text_and_a_refusal_is_quiet(
+    member: Member, browser: Browser, status: int
+) -> None:
+    markup = MARKUP.decode()
+    body = json.dumps({"lines": [{"label": markup, "text": markup}]})
+    open_keys(browser, member)
+    browser.evaluate(f"""{{
+        const real = fetch;
+        window.fetch = async (url, options) => !url.includes("key.json") ? real(url, options)
+            : window.answer = new Response({json.dumps(body)}, {{ status: {status} }});
+    }}""")
+
+    assert value_of(browser, "top") == "1"
+
+    browser.until(f"window.answer?.bodyUsed && {count('#key-history')}")
+    shown = f"Activity{markup}{markup}" if status == 200 else ""
+    browser.until(f"{texts('#key-activity')}[0] === {json.dumps(shown)}")
+    assert browser.evaluate(count("img, #sign-in:not([hidden])")) == 0
+
+
+@pytest.mark.long
 def test_a_user_sees_only_what_the_roles_allow(member: Member, browser: Browser) -> None:
     """Runs after the other tests of this member, because it leaves authentication on."""
 
@@ -184,6 +226,7 @@ def test_a_user_sees_only_what_the_roles_allow(member: Member, browser: Browser)
     call("user/changepw", root, name="alice", password="sécret")  # revokes the page's token
     assert value_of(browser, "/secret/shared") == "shared"
     browser.until(f"/compacted|no earlier/.test({texts('#key-history-end')})")
+    assert browser.evaluate(texts("#key-activity")) == [""]
     search(browser, "/secret/a")
     browser.click("#deleted")
     browser.until(shows("#key-detail", "Permission denied"))

@@ -27,7 +27,7 @@ export function signIn(headers, login, keysOnly) {
 async function request(path, { headers, ...options }) {
   const used = credentials;
   const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
-  const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo)/.test(path));
+  const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo|key\.json)/.test(path));
   if (refused && !used.Authorization && !headers?.Authorization) session.certificateUser = (await answer.clone().json().catch(() => ({}))).user ?? "";
   if (refused && used === credentials && !session.locked) {
     const signedIn = Object.keys(used).length > 0;

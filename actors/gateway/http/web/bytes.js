@@ -12,6 +12,7 @@ const INVISIBLE = /[\p{C}\p{Z}]/u;
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 export const toArray = bytes => Uint8Array.from({ length: bytes.length }, (_, i) => bytes.charCodeAt(i));
 export const fromText = text => Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join("");
+export const percentEncoded = bytes => bytes.replace(/[^\w./-]/g, byte => `%${hex(byte.charCodeAt(0), 2)}`);
 
 // Returns null unless the bytes are valid UTF-8.
 function decoded(bytes) {

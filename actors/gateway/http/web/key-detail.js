@@ -1,12 +1,14 @@
-// One key in the key browser: its value as text, JSON or hex, its lease, and its history.
+// One key in the key browser: its value as text, JSON or hex, its lease, its clients, and its history.
 
-import { FORMATS, isJson, isText, shortKey, toArray } from "./bytes.js";
+import { ask, session } from "./api.js";
+import { FORMATS, isJson, isText, percentEncoded, shortKey, toArray } from "./bytes.js";
 import { $, classes, download, make, onClick, soft, update } from "./dom.js";
 import { CODES, deletionsOf, explain, leaseOf, read } from "./store.js";
 import { bytes, clock, number, seconds } from "./units.js";
 
 const NAME_BYTES_MAX = 1000, PREVIEW_BYTES = 40, VERSIONS_AT_ONCE = 10;
 const SHOWN_BYTES = 32 * 1024;  // laying out a megabyte of text would block the page
+const EXPLANATION_TIMEOUT_MS = 15000, REFUSALS = [401, 403, 404];
 const COMPACTED = "The earlier history is compacted.";
 // The open key: { key, signal, entries, chosen, ... }. An entry of its history is a pair or a deletion.
 let open = null, loading = null;
@@ -51,6 +53,15 @@ async function loadLease(shown, id) {
   draw();
 }
 
+// What `troupectl explain KEY` prints. It names clients, so it needs the rights of the debug routes.
+// A viewer without them, or a member of an older release, just gets no such section.
+async function loadExplanation(shown) {
+  if (session.keysOnly) return;
+  shown.explanation = await ask(`key.json?key=${percentEncoded(shown.key)}`, EXPLANATION_TIMEOUT_MS).then(
+    found => found.lines, error => REFUSALS.includes(error.status) ? null : error);
+  draw();
+}
+
 // A note is a text or an error.
 const noted = note => note && (note instanceof Error ? make("span", explain(note), { class: "bad" }) : soft(note));
 // As etcdctl prints it.
@@ -82,6 +93,12 @@ function value({ chosen, formats, format, limit }) {
   ];
 }
 
+const activity = explanation => [
+  make("h3", "Activity"),
+  explanation instanceof Error ? soft(`Not known: ${explanation.message}`, "p")
+    : make("dl", explanation.map(({ label, text }) => make("div", [make("dt", label), make("dd", text)]))),
+];
+
 function versions({ entries, chosen, historyNote, hasOlder }) {
   const cells = (entry, i) => entry.isDeletion ? [number(entry.modified), "–", soft("deleted")]
     : [make("button", number(entry.modified), { "data-version": i }), number(entry.version), make("code", shortKey(entry.value, PREVIEW_BYTES))];
@@ -100,7 +117,8 @@ function draw() {
   $("key-browser").classList.toggle("has-key", Boolean(open));
   update($("key-detail"), !open ? soft("Select a key to see its value, lease and history.", "p") : [
     make("div", [make("h2", shortKey(open.key, NAME_BYTES_MAX)), make("button", "close", { id: "key-close" })], { class: "heading" }),
-    make("p", noted(open.note)), make("div", open.chosen && [facts(open), value(open)]), make("div", open.older && versions(open), { id: "key-versions" }),
+    make("p", noted(open.note)), make("div", open.chosen && [facts(open), value(open)]),
+    make("div", open.explanation && activity(open.explanation), { id: "key-activity" }), make("div", open.older && versions(open), { id: "key-versions" }),
   ]);
 }
 
@@ -111,6 +129,7 @@ export async function showKey(key, mayBeStale) {
   draw();
   if (!shown) return;
   $("key-detail").firstChild.scrollIntoView({ block: "nearest" });
+  loadExplanation(shown);
   try {
     const { pairs: [latest], revision } = await read({ from: key }, { serializable: mayBeStale }, signal);
     const note = !latest && `The key does not exist at revision ${number(revision)}.`;
