@@ -51,8 +51,8 @@ class Timeouts:
     def check_leader(self, now: float) -> None:
         """Record the current leader. Call this on each tick, and when the leader has changed."""
         leader = self._status.leader
-        if leader and not self._leader and self._led_at is not None:
-            self._leaderless.append((self._led_at, now))
+        if leader and leader != self._leader and self._led_at is not None:
+            self._leaderless.append((now if self._leader else self._led_at, now))
         if leader or self._leader or self._led_at is None:  # the last call may be a rest ago
             self._led_at = now
         if leader and leader != self._leader:
@@ -68,7 +68,10 @@ class Timeouts:
         return self._led_at is not None and now - self._led_at >= limit
 
     def leaderless_periods(self, now: float) -> list[tuple[float, float]]:
-        """Return the start and end of the latest times without a leader. Any thread may call it."""
+        """Return the start and end of the latest times without a leader. Any thread may call it.
+
+        A direct change from one leader to another is such a time, of length 0.
+        """
         current = [] if self._leader or self._led_at is None else [(self._led_at, now)]
         return [*self._leaderless, *current]
 

@@ -88,7 +88,20 @@ def test_expiry_during_a_loss_of_the_leader(site: Site) -> None:
     assert lines["Last renewal"] == r"16.0 s ago, by user web\x1b at 10.0.0.7:1 through m1"
     assert lines["Client"] == "it was still connected at the expiry"
     assert lines["Keep-alive"].endswith("but no leader has confirmed it")
-    assert lines["Leader"] == "before the expiry, these had no leader: m1 for 4.0 s"
+    assert lines["Leader"] == "it was lost or changed before the expiry; without one: m1 for 4.0 s"
+
+
+@pytest.mark.parametrize(("at", "is_shown"), [(105, False), (115, True), (125, False)])
+def test_change_of_leader_is_shown_if_it_came_while_the_lease_ran_out(
+    site: Site, at: float, *, is_shown: bool
+) -> None:
+    site.set_leader(100, 1)
+    site.set_leader(at, 2)
+    site.renew(110)
+    site.expire(120)
+    site.now = 130
+
+    assert ("lost or changed" in site.explained()["Leader"]) == is_shown
 
 
 def test_keep_alive_that_came_too_late(site: Site) -> None:

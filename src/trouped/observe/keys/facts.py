@@ -235,6 +235,6 @@ def _leaderless(memory: Memory, began: float, ended: float) -> dict[str, float]:
     longest: dict[str, float] = {}
     for period in memory.leaderless:
         overlap = round(min(ended, period["at"]) - max(began, period["first_at"]), 3)
-        if overlap > longest.get(period["member"], 0):
+        if overlap >= longest.get(period["member"], 0):
             longest[period["member"]] = overlap
     return longest

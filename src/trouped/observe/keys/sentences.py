@@ -201,7 +201,7 @@ class _Writer:
     def _leader(end: _Facts) -> str:
         if periods := end["leaderless_seconds"]:
             members = (f"{member} for {_span(length)}" for member, length in periods.items())
-            return f"before the expiry, these had no leader: {', '.join(members)}"
+            return f"it was lost or changed before the expiry; without one: {', '.join(members)}"
         if end["gaps"]:
             return f"no loss of the leader is remembered, but some are {_not_known(end['gaps'])}"
         return "every member had a leader while the lease ran out"
