@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from trouped.base.recent import Recent
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.etcdpb.pool import parse_trusted
 from trouped.net.grpc.call import Call, Payload
 from trouped.net.grpc.router import Handler
 from trouped.net.grpc.rpcs import Rpc
@@ -134,7 +135,7 @@ def _deletion(request: pb.DeleteRangeRequest) -> _Change:
 
 
 def _txn(request: bytes, response: bytes) -> tuple[int, Collection[_Change]]:
-    answer = pb.TxnResponse.FromString(response)
+    answer = cast(pb.TxnResponse, parse_trusted(pb.TxnResponse, response))
     steps = islice(_steps(pb.TxnRequest.FromString(request), answer), TXN_OPERATIONS_MAX)
     return answer.header.revision, [change for change in steps if change]
 

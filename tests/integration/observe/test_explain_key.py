@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
+import grpc
 import pytest
 
 from tests.support.cluster import Cluster
@@ -104,6 +105,18 @@ def test_who_keeps_writing_this_key(cluster: Cluster) -> None:
     assert "the client at 127.0.0.1:" in text(found, "Last write")
     assert all(line["text"].isprintable() for line in found["lines"])
     assert "secret" not in json.dumps(found)
+
+
+def test_deepest_txn_is_answered_and_remembered(cluster: Cluster) -> None:
+    used, _, asked = cluster.members
+    txn = pb.TxnRequest(success=[pb.RequestOp(request_put=pb.PutRequest(key=b"deep"))])
+    for _ in range(49):  # its response is deeper than protobuf parses by default
+        txn = pb.TxnRequest(success=[pb.RequestOp(request_txn=txn)])
+
+    with grpc.insecure_channel(used.endpoint) as channel:
+        assert channel.unary_unary("/etcdserverpb.KV/Txn")(txn.SerializeToString(), timeout=60)
+
+    assert complete(asked, key="deep")["key"]["last_write"]["member"] == used.name
 
 
 def test_who_holds_this_lock_and_why_did_its_lease_expire(
