@@ -109,8 +109,10 @@ def test_top_counts_messages_of_other_actors_and_the_requests_in_them(
 
 
 def test_top_prints_one_table_when_asked_for_one(
-    member: ToyMember, capsys: pytest.CaptureFixture[str]
+    member: ToyMember, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.delenv("COLUMNS", raising=False)  # a pipe is then wide enough for process IDs
+
     assert run(["top", "--once", "--run-dir", str(member.run_dir)]) == 0
 
     printed = capsys.readouterr().out
