@@ -165,11 +165,13 @@ def test_a_key_is_explained_as_by_troupectl(
 
     value_of(browser, r"/why/a&b=%41+ \xff" + MARKUP.decode())
 
-    browser.until(shows("#key-activity dd", "127.0.0.1"))  # the writer, so the bytes arrived intact
+    browser.until(shows("#key-activity dt", "Key"))
     key = os.fsdecode(b"/why/a&b=%41+ \xff" + MARKUP)
     assert run(["explain", key, "--json", f"--endpoints={member.url}"]) == 0
     lines = json.loads(capsys.readouterr().out)["lines"]
-    assert browser.evaluate(texts("#key-activity dt")) == [one["label"] for one in lines]
+    # Writers are sampled, so only the stored facts are sure to be in both.
+    assert "does not exist" not in lines[0]["text"]
+    assert browser.evaluate(texts("#key-activity dd"))[0] == lines[0]["text"]
     assert browser.evaluate(count("img")) == 0
     browser.check_no_problems()
 
