@@ -89,3 +89,16 @@ def activity(pid: int) -> tuple[float, int]:
             status = (task / "status").read_text()
             sleeps += int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
     return nanoseconds / 1e9, sleeps
+
+
+def written_bytes(path: Path) -> int:
+    """Return the bytes that the disk of `path` has received since the boot, or 0 without a disk.
+
+    A process's own `write_bytes` would also count pages that never reach the disk.
+    """
+    device = path.stat().st_dev
+    for line in (PROC / "diskstats").read_text().splitlines():
+        fields = line.split()
+        if os.makedev(int(fields[0]), int(fields[1])) == device:
+            return int(fields[9]) * 512
+    return 0
