@@ -73,7 +73,7 @@ class Client:
                 await self._connect(logs_in=method != "Auth/Authenticate")
                 self._note(f"-> {method} at", fields)
                 data = signature.request(**fields).SerializeToString()
-                headers = [(b"token", self._token)] if self._token else []
+                headers = self._headers()
                 with closing(Responses(self._connection, method, data, headers)) as responses:
                     yield receive
         except (CallError, OSError) as error:
@@ -85,6 +85,15 @@ class Client:
             if error.code == Code.UNAUTHENTICATED or "auth" in error.text:
                 self.log_out()
             raise
+
+    async def begin(self, method: str, **fields) -> Responses:
+        """Start a call whose failure leaves the connection open."""
+        await self._connect(logs_in=True)
+        data = RPCS[method].signature.request(**fields).SerializeToString()
+        return Responses(self._connection, method, data, self._headers())
+
+    def _headers(self) -> list[tuple[bytes, bytes]]:
+        return [(b"token", self._token)] if self._token else []
 
     def _note(self, arrow: str, content: object) -> None:
         if (trace := self.cluster.world.trace).is_shown:

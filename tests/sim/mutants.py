@@ -28,6 +28,7 @@ import trouped.transport.local.streams
 from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
+from trouped.actors.gateway.kv import scans
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node import elections, origin_keeper, recovery
@@ -52,6 +53,7 @@ from trouped.policy.join.joiner import Founding, Joiner
 from trouped.policy.join.protocol import JoinReport
 from trouped.policy.join.steps import JoinSteps
 from trouped.policy.join.survey import Survey, Verdict
+from trouped.policy.lease_expiry import Lessor
 from trouped.policy.link_estimate import LinkEstimate
 from trouped.policy.origin import gate
 from trouped.policy.placement.decision import Placement
@@ -528,6 +530,26 @@ def holds_trust_a_lagging_database() -> list[Change]:
 def edges_count_only_messages() -> list[Change]:
     """As in release 0.7, an edge has no limit in bytes."""
     return [(trouped.transport.local.streams, "UNHANDLED_BYTES_MAX", 1 << 60)]
+
+
+def reads_wait_without_a_bound() -> list[Change]:
+    """As in release 0.7, a gateway keeps every linearizable read until its timeout."""
+    return [(Reads, "has_room", lambda *_: True)]
+
+
+def scans_are_only_counted() -> list[Change]:
+    """As in release 0.7, the queue of scans has no limit in bytes."""
+    return [(scans, "_large_request_size", lambda *_: 0)]
+
+
+def saved_timers_outlast_the_load() -> list[Change]:
+    """As in release 0.7, a restarted lessor holds all saved timers beside the new ones."""
+    promote = Lessor.promote
+
+    def from_a_copy(self: Lessor, pages: Any, now: int, extend: int, kept: Any) -> Any:
+        return promote(self, pages, now, extend, dict(kept))
+
+    return [(Lessor, "promote", from_a_copy)]
 
 
 def plant(mutant: str) -> None:

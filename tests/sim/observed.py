@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from trouped.actors.applier.actor import Applier
 from trouped.actors.gateway.actor import Gateway
+from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.runtime.base import handles
 from trouped.actors.transport.actor import Transport
@@ -111,8 +112,24 @@ class ObservedGateway(Gateway):
     def flush_iteration(self) -> float:
         pause = super().flush_iteration()
         if self._serving:
-            self.member.world.memory.check("gateway", self._serving.local)
+            self.member.world.memory.check("gateway", self._serving)
         return pause
+
+
+class ObservedLessor(LessorActor):
+    member: Member
+
+    def __init__(self, context) -> None:
+        super().__init__(context)
+        promote = self._core.promote
+
+        def checked_promote(pages, now, extend, kept):
+            self.saved = kept
+            for _ in promote(pages, now, extend, kept):
+                self.member.world.memory.check("lessor", self, " while it loads")
+                yield
+
+        self._core.promote = checked_promote
 
 
 class ObservedTransport(Transport):
@@ -127,6 +144,7 @@ OBSERVED = {
     RaftNode: ObservedRaftNode,
     Applier: ObservedApplier,
     Gateway: ObservedGateway,
+    LessorActor: ObservedLessor,
     Transport: ObservedTransport,
 }
 

@@ -19,6 +19,7 @@ from trouped.transport.shm.table import Cell
 UNREFUSED_BYTES = 4096
 """For the entries that a full leader still appends: its first, and membership changes."""
 INDEX_ROW_BYTES = 16
+TIMER_BYTES = 350
 EDGE_BYTES_MAX = 512 << 10
 """Replaces the limit of an edge, so that the loads of the simulation reach it."""
 
@@ -38,10 +39,21 @@ def _outbox_bytes(node) -> int:
     return max((outbound._outbox.waiting_bytes for outbound in outbounds), default=0)
 
 
-def _waiting_read_bytes(local) -> int:
-    rounds = (*local.reads.parked, *local.reads._rounds)
+def _waiting_read_bytes(gateway) -> int:
+    rounds = (*gateway.local.reads.parked, *gateway.local.reads._rounds)
     calls = [call for each in rounds for call, _ in each.reads]
     return sum(reads.READ_BYTES + reads.request_size(call) for call in calls)
+
+
+def _queued_scan_bytes(gateway) -> int:
+    """Omit the small requests, and the largest one, which may exceed the limit."""
+    sizes = sorted(map(reads.request_size, gateway.backend.scans._began))
+    return sum(size for size in sizes[:-1] if size >= reads.READ_BYTES)
+
+
+def _known_leases(lessor) -> int:
+    clocks = lessor._core.clocks.values()
+    return len({*lessor.saved, *((clock.id, clock.granted_index) for clock in clocks)})
 
 
 def _outbox_excess(transport) -> int:
@@ -54,16 +66,24 @@ BOUNDS = {
     "gateway": (
         Bound(
             "queued writes",
-            lambda local: local.proposals.queue.size,
-            lambda local: local.proposals.queue.bytes_max,
+            lambda gateway: gateway.local.proposals.queue.size,
+            lambda gateway: gateway.local.proposals.queue.bytes_max,
         ),
         Bound(
             "writes in flight",
-            lambda local: local.proposals._outstanding_bytes,
+            lambda gateway: gateway.local.proposals._outstanding_bytes,
             lambda _: proposals.CREDIT_BYTES,
         ),
         Bound(
-            "waiting reads", _waiting_read_bytes, lambda local: 2 * local.reads.waiting_bytes_max
+            "waiting reads",
+            _waiting_read_bytes,
+            lambda gateway: 2 * gateway.local.reads.waiting_bytes_max,
+        ),
+        Bound(
+            "queued scans",
+            _queued_scan_bytes,
+            lambda gateway: gateway.backend.scans._memory.capacity // 4,
+            has_items=False,
         ),
     ),
     "applier": (
@@ -71,6 +91,14 @@ BOUNDS = {
             "waiting entries",
             lambda applier: sum(len(data) for _, _, data in applier._waiting),
             lambda _: apply_queue.APPLY_BYTES_MAX,
+        ),
+    ),
+    "lessor": (
+        Bound(
+            "timers",
+            lambda lessor: TIMER_BYTES * (len(lessor.saved) + len(lessor._core.clocks)),
+            lambda lessor: TIMER_BYTES * _known_leases(lessor),
+            has_items=False,
         ),
     ),
     "transport": (Bound("excess in an outbox", _outbox_excess, lambda _: 0),),

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import patch
 
 from tests.sim.client import Client, prefix
 from tests.sim.cluster import Cluster
 from tests.sim.faults.links import all_links, changed, cut_off, links_around
 from tests.sim.member import Member
+from trouped.actors.gateway import resources
 from trouped.actors.metrics.backup_lag import lag_seconds
 from trouped.actors.metrics.layout import ArchiverMetric
 from trouped.net.client.errors import CallError
 
 THIN = {"bytes_per_second": 250_000}
 PLACEMENT_SECONDS = 40.0
+SCARCE_MEMORY_BYTES = 128 << 20
+"""It leaves a gateway 16 MiB for requests, and as much for responses."""
 
 
 def _without_entries(member: Member):
@@ -148,6 +152,35 @@ async def flood_without_progress(cluster: Cluster) -> None:
     await cluster.write_through_all()
 
 
+async def flood_of_reads(cluster: Cluster) -> None:
+    """Memory stays bounded while large reads wait for a read index, and when all become scans."""
+    _, follower, _ = await _roles(cluster)
+    with patch.object(resources, "usable_memory_bytes", lambda: SCARCE_MEMORY_BYTES):
+        follower.stop()
+        follower.start()
+        await cluster.write_through_all()
+        follower.freeze("raft-node", 2.0)
+        reader, keys = Client(cluster, "reader", member=follower), prefix(bytes(500_000))
+        calls = [await reader.begin("KV/RangeStream", **keys) for _ in range(40)]
+        answers = await asyncio.gather(*(call.next() for call in calls), return_exceptions=True)
+        reader.disconnect()
+    await cluster.write_through_all()
+    errors = [str(answer) for answer in answers if isinstance(answer, Exception)]
+    assert len(errors) < len(answers), f"no read of a flood is served: {set(errors)}"
+
+
+async def lessor_restart(cluster: Cluster) -> None:
+    """A restarted lessor loads its saved timers without holding them twice, and renews them."""
+    leader, *_ = await _roles(cluster)
+    holder, leases = Client(cluster, "holder", member=leader), range(1_000_000, 1_000_005)
+    for lease in leases:
+        await holder.insist("Lease/LeaseGrant", "already exists", ID=lease, TTL=5)
+    await holder.insist("Lease/LeaseKeepAlive", ID=leases[-1])  # all timers are now saved
+    leader.kill("lessor")
+    renewed = await holder.insist("Lease/LeaseKeepAlive", ID=leases[0])
+    assert renewed.TTL > 0, "a lease ends with its lessor"
+
+
 async def _await_backup(cluster: Cluster, revision: int) -> None:
     def is_archived() -> bool:
         return cluster.leader.metric("archiver", ArchiverMetric.REVISION) >= revision
@@ -190,5 +223,5 @@ BACKUP_FAULTS = (lost_quorum, stop_behind_a_follower)
 FAULTS = (
     *(catch_up_without_a_spare, stop_beside_a_laggard, longer_route),
     *(thin_leader, thin_everywhere, leader_without_entries, *BACKUP_FAULTS),
-    flood_without_progress,
+    *(flood_without_progress, flood_of_reads, lessor_restart),
 )

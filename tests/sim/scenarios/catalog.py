@@ -42,7 +42,7 @@ MOVED = "LOG another member would serve clients better, transferring leadership"
 LASTING_FAULTS = (
     *("catch_up_without_a_spare", "stop_beside_a_laggard", "longer_route", "thin_leader"),
     *("thin_everywhere", "leader_without_entries", "lost_quorum", "stop_behind_a_follower"),
-    "flood_without_progress",
+    *("flood_without_progress", "flood_of_reads", "lessor_restart"),
 )
 SCENARIOS = {
     "general": Listing("general:General", 64, GENERAL_EVENTS),

@@ -24,6 +24,8 @@ from trouped.net.client.errors import CallError
 
 RECOVERY_SECONDS_MAX = 40.0
 REPLACEMENT_SECONDS_MAX = 80.0
+LASTING_TURNS = max(13, len(lasting.FAULTS))
+"""Even seeds take the lasting faults in turn. A new one takes a spare turn, and moves none."""
 
 
 class Scenario:
@@ -93,7 +95,7 @@ class General(Scenario):
 
     async def begin(self) -> None:
         # Odd seeds have tiny thresholds, with which nothing is achieved in time.
-        turn, is_tiny = divmod(self.world.seed % (3 * len(lasting.FAULTS) // 2 * 2), 2)
+        turn, is_tiny = divmod(self.world.seed % (2 * LASTING_TURNS), 2)
         is_due = turn < len(lasting.FAULTS) and not is_tiny and self.cluster.plan.size == 3
         if is_due and lasting.FAULTS[turn] in lasting.BACKUP_FAULTS:
             self.cluster.plan.has_backup = True
