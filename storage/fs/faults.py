@@ -138,6 +138,12 @@ class FaultyFiles(OsFiles):
             self._disk.grow(longer)
         return super().pwrite(descriptor, parts, offset)
 
+    def allocate(self, descriptor: int, length: int) -> None:
+        """Implement `Files.allocate`."""
+        self._disk.fail("write_errno")
+        self._disk.grow(length - self.size(descriptor))
+        super().allocate(descriptor, length)
+
     def fdatasync(self, descriptor: int) -> None:
         """Implement `Files.fdatasync`."""
         self._disk.wait()

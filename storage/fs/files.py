@@ -76,6 +76,10 @@ class Files(Protocol):
         """Truncate or extend a file to `length` bytes."""
         ...
 
+    def allocate(self, descriptor: int, length: int) -> None:
+        """Extend a file to `length` bytes, whose blocks are reserved but not written."""
+        ...
+
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file or directory, replacing any file or empty directory at `new`."""
         ...
@@ -170,6 +174,10 @@ class OsFiles:
     def truncate(self, descriptor: int, length: int) -> None:
         """Implement `Files.truncate`."""
         os.ftruncate(descriptor, length)
+
+    def allocate(self, descriptor: int, length: int) -> None:
+        """Implement `Files.allocate`."""
+        os.posix_fallocate(descriptor, 0, length)
 
     def rename(self, old: Path, new: Path) -> None:
         """Implement `Files.rename`."""

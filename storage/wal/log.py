@@ -45,11 +45,15 @@ from trouped.storage.wal.segment import (
     Segment,
     disk_error,
     segment_name,
+    write_zeros,
 )
 from trouped.storage.wal.state import LogState
 
 SEGMENT_BYTES = 4 << 20  # etcd's are 64 MiB; DESIGN.md says why
 UNUSED_SHARE = 512  # an idle member's restarts write less than 1/512 of a segment
+LARGE_RECORD_BYTES = 32 << 10
+"""From this size on, writing a record's blocks twice costs more than a sync that allocates them."""
+FILL_AHEAD_BYTES = 128 << 10
 
 
 class Wal:
@@ -78,8 +82,8 @@ class Wal:
         """Private: use create() or open()."""
         self.files = files
         self._segment_bytes = segment_bytes
-        self._fits_until = segment_bytes - OVERHEAD_BYTES_MAX
-        """A record surely fits if its offset plus the length of its body does not exceed this."""
+        self._filled = segment_bytes
+        """The end of the last segment's zeros or recycled records. The rest is only allocated."""
         self._metadata = metadata
         self._segments = segments
         self._state = state
@@ -152,7 +156,7 @@ class Wal:
                     files.unlink(partial / name)
                 files.remove_directory(partial)
             files.make_directory(partial)
-            path, descriptor = NextSegment(partial, files, segment_bytes, 0).take()
+            path, descriptor, _ = NextSegment(partial, files, segment_bytes, 0).take()
             body = encode_header(0, metadata, 1, HardState(), SnapshotMetadata())
             seed = _new_seed()
             parts, _ = encode_record(body, seed=seed, sequence=0, doubted=0, previous=0)
@@ -382,7 +386,15 @@ class Wal:
         Costs one fdatasync. Raises WalSpaceError or WalDiskError; the Raft log stays usable and
         retries at the rollover.
         """
-        return self._next.fill(count)
+        return self._next.fill(count, zeros=self._has_small_records())
+
+    def _has_small_records(self) -> bool:
+        """Return whether the last segment's records are small on average, or there are none.
+
+        Another thread may call this during a rollover. A wrong answer then costs only time.
+        """
+        records = max(1, self._sequence - self._begun - 1)
+        return self._offset < records * LARGE_RECORD_BYTES
 
     @property
     def prepared(self) -> bool:
@@ -472,8 +484,10 @@ class Wal:
         if self._error is not None:
             raise self._error
         length = len(body[-1])
-        if self._offset + length > self._fits_until or self._half_rolled:
+        if self._offset + length + OVERHEAD_BYTES_MAX > self._filled or self._half_rolled:
             self._roll_if_due(record_bytes(length))
+            if length < LARGE_RECORD_BYTES:
+                self._fill_ahead(self._offset + record_bytes(length))
         offset, sequence = self._offset, self._sequence
         doubted = sequence - self._synced
         parts, crc = encode_record(body, self._seed, sequence, doubted, self._previous)
@@ -498,8 +512,20 @@ class Wal:
         if outgrown or self._half_rolled:
             self._roll()
 
+    def _fill_ahead(self, needed: int) -> None:
+        """Zero-fill beyond offset `needed`, so that the next small records are quick to sync."""
+        if not self._filled < needed <= self._segment_bytes:
+            return
+        end = min(needed - needed % FILL_AHEAD_BYTES + FILL_AHEAD_BYTES, self._segment_bytes)
+        try:
+            write_zeros(self.files, self._descriptor, self._offset, end)
+        except OSError as error:
+            raise self._write_error(error, "write") from error
+        self._filled = end
+
     def _begin_reading(self, start: int, end: int) -> None:
-        self.files.begin_reading(self._descriptor, start, end)
+        if start < self._filled:  # blocks that are only allocated are never read from disk
+            self.files.begin_reading(self._descriptor, start, end)
 
     def _roll(self) -> None:
         """Start a new segment. If its file is not preallocated yet, do that first, with one sync.
@@ -508,7 +534,7 @@ class Wal:
         """
         if self._synced <= self._begun:
             self.sync()
-        path, descriptor = self._next.take()
+        path, descriptor, filled = self._next.take(zeros=self._has_small_records())
         state, number = self._state, self._segments[-1].number + 1
         next_index = state.index.last + 1
         seed = _new_seed()
@@ -529,7 +555,7 @@ class Wal:
         except OSError as error:
             failure = self._write_error(error, "rolling")
             if isinstance(failure, WalSpaceError):
-                self._next.give_back(path, descriptor)
+                self._next.give_back(path, descriptor, filled)
                 self._half_rolled = True
             raise failure from error
         self._half_rolled = False
@@ -539,6 +565,7 @@ class Wal:
         self._segments.append(Segment(number, final, descriptor, next_index))
         self._descriptor, self._seed, self._previous = descriptor, seed, crc
         self._offset = self._start = written
+        self._filled = filled
         self._sequence += 1
 
     def _write_error(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:

@@ -428,7 +428,7 @@ class Opening:
         making = self._next(number)
         # No released segment precedes segment 0, so all are dropped, which makes room for this one.
         RetainedSegments(self._directory, self._files, self._segment_bytes, making, 0).recover()
-        path, descriptor = making.take()
+        path, descriptor, _ = making.take()
         seed, sequence = int.from_bytes(env.random_bytes(4)), first.sequence
         next_index = state.index.last + 1
         if first.type == RecordType.SEGMENT:

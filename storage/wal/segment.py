@@ -8,8 +8,9 @@ Files in the Raft log's directory:
     sync-failed                  a sync has failed since the machine started
 
 A new segment is filled by writing zeros, so that later fdatasyncs have no block allocation to
-write. That halves their duration. A recycled file keeps its old records, which are recognized by
-their different seed.
+write. That halves their duration, but every byte is written twice, so a segment for large records
+is only allocated. A recycled file keeps its old records, which are recognized by their different
+seed.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ FREE_NAME: Final = re.compile(r"([0-9a-f]{16})\.free")
 MARKER_NAME: Final = "sync-failed"
 SLICE_BYTES: Final = 1 << 20
 SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
+_UNSUPPORTED_ERRNOS: Final = (errno.EOPNOTSUPP, errno.EINVAL)
 _ZEROS: Final = bytes(1 << 16)
 
 
@@ -57,6 +59,13 @@ def disk_error(error: OSError, doing: str) -> WalSpaceError | WalWriteError:
     if error.errno in SPACE_ERRNOS:
         return WalSpaceError(f"wal: {doing}: {error}")
     return WalWriteError(f"wal: {doing}: {error}")
+
+
+def write_zeros(files: Files, descriptor: int, start: int, end: int) -> None:
+    """Zero-fill bytes [start, end) of a file. Raises OSError."""
+    for offset in range(start, end, SLICE_BYTES):
+        whole, rest = divmod(min(SLICE_BYTES, end - offset), len(_ZEROS))
+        files.pwrite(descriptor, [*[_ZEROS] * whole, _ZEROS[:rest]], offset)
 
 
 class NextSegment:
@@ -106,35 +115,36 @@ class NextSegment:
             self._free = path
             return True
 
-    def fill(self, count: int) -> bool:
+    def fill(self, count: int, *, zeros: bool) -> bool:
         """Write and sync up to `count` bytes of zeros; return whether the file is ready.
 
+        Without `zeros`, the rest of the file is allocated instead, if the file system can do that.
         Raises WalSpaceError, WalWriteError or WalSyncError. Existing segments are unaffected.
         """
         if self.ready:
             return True
         with self._lock:
-            return self._fill(count)
+            return self._fill(count, zeros=zeros)
 
-    def take(self) -> tuple[Path, int]:
-        """Hand over the next segment's file as (path, descriptor).
+    def take(self, *, zeros: bool = True) -> tuple[Path, int, int]:
+        """Hand over the next segment's file as (path, descriptor, length of the written part).
 
-        If its preallocation is incomplete, this call completes it first.
+        If its preallocation is incomplete, this call completes it first, as fill() does.
         """
         with self._lock:
-            self._fill(self._segment_bytes)
+            self._fill(self._segment_bytes, zeros=zeros)
             assert self._path is not None
             assert self._ready
-            taken = self._path, self._descriptor
+            taken = self._path, self._descriptor, self._filled
             self._path, self._descriptor, self._filled, self._ready = None, -1, 0, False
             self._number += 1
             return taken
 
-    def give_back(self, path: Path, descriptor: int) -> None:
+    def give_back(self, path: Path, descriptor: int, filled: int) -> None:
         """Take back the file that take() last returned, because the rollover failed."""
         with self._lock:
             self._number -= 1
-            self._path, self._descriptor, self._filled = path, descriptor, self._segment_bytes
+            self._path, self._descriptor, self._filled = path, descriptor, filled
             self._ready = True
 
     def close(self) -> None:
@@ -144,27 +154,35 @@ class NextSegment:
                 self._files.close(self._descriptor)
                 self._path, self._ready = None, False
 
-    def _fill(self, count: int) -> bool:
+    def _fill(self, count: int, *, zeros: bool) -> bool:
         if self.ready:
             return True
         try:
             if self._path is None:
                 self._begin()
-            until = min(self._filled + count, self._segment_bytes)
-            if self._filled < until:
-                while self._filled < until:
-                    length = min(SLICE_BYTES, until - self._filled)
-                    zeros = [_ZEROS] * (length // len(_ZEROS)) + [_ZEROS[: length % len(_ZEROS)]]
-                    self._files.pwrite(self._descriptor, zeros, self._filled)
-                    self._filled += length
+            if self._filled < self._segment_bytes and (zeros or not self._allocate()):
+                until = min(self._filled + count, self._segment_bytes)
+                write_zeros(self._files, self._descriptor, self._filled, until)
+                self._filled = until
                 self._sync()
-            if self._filled < self._segment_bytes:
-                return False
+                if until < self._segment_bytes:
+                    return False
             self._files.sync_directory(self._directory)
         except OSError as error:
             self._discard()
             raise disk_error(error, "making the next segment") from error
         self._ready = True
+        return True
+
+    def _allocate(self) -> bool:
+        """Give the file its full size durably; return False if the file system cannot allocate."""
+        try:
+            self._files.allocate(self._descriptor, self._segment_bytes)
+        except OSError as error:
+            if error.errno in _UNSUPPORTED_ERRNOS:
+                return False
+            raise
+        self._sync()
         return True
 
     def _begin(self) -> None:

@@ -165,6 +165,11 @@ class RecordingFiles(OsFiles):
         self.journal.record(Kind.TRUNCATE, self._handles[descriptor], length)
         super().truncate(descriptor, length)
 
+    def allocate(self, descriptor: int, length: int) -> None:
+        """Implement `Files.allocate`."""
+        self.journal.record(Kind.TRUNCATE, self._handles[descriptor], length)
+        super().allocate(descriptor, length)
+
     def rename(self, old: Path, new: Path) -> None:
         """Implement `Files.rename`."""
         self.journal.record(Kind.RENAME, os.path.abspath(old), os.path.abspath(new))

@@ -117,6 +117,11 @@ class SimFiles:
         """See Files. The simulated code never truncates."""
         raise NotImplementedError
 
+    def allocate(self, descriptor: int, length: int) -> None:
+        """See Files."""
+        size = self.size(descriptor)
+        self.pwrite(descriptor, [bytes(length - size)], size)
+
     def rename(self, old: Path, new: Path) -> None:
         """See Files."""
         self._before("rename")

@@ -14,10 +14,17 @@ import pytest
 from tests.support import effort, seeds
 from tests.support.seeds import some
 from tests.support.storage.power import Disk
-from tests.support.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
+from tests.support.storage.recording import (
+    JOURNAL_NAME,
+    Kind,
+    RecordingFiles,
+    open_journal,
+    read_journal,
+)
 from tests.support.storage.wal_power import FailingFiles, read_all_back
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.wal import log
 from trouped.storage.wal.errors import WalError, WalMissingError, WalSyncError
 from trouped.storage.wal.log import Wal
 
@@ -194,6 +201,19 @@ def test_every_image_of_a_loaded_log_opens_with_all_that_was_acknowledged(
 
     assert len(set(states)) > 200
     assert failures(tmp_path, states, images=300) == []
+
+
+@pytest.mark.parametrize("images", [40, pytest.param(300, marks=pytest.mark.slow)])
+def test_segments_that_are_only_allocated_survive_a_power_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, images: int
+) -> None:
+    monkeypatch.setattr(log, "LARGE_RECORD_BYTES", 900)
+    monkeypatch.setattr(log, "FILL_AHEAD_BYTES", 2048)
+
+    states = run_load(tmp_path, RecordingFiles(open_journal(tmp_path)), steps=200, seed=4)
+
+    assert any(event[0] == Kind.TRUNCATE for event in read_journal(tmp_path / JOURNAL_NAME))
+    assert failures(tmp_path, states, images) == []
 
 
 @pytest.mark.parametrize("images", [20, pytest.param(300, marks=pytest.mark.slow)])
