@@ -79,8 +79,7 @@ class Maintenance:
         - `open_rewritten()` switches the applier to the file that a rewrite has made current.
         """
         self.rewriting = Rewriting(actor, open_rewritten)
-        self._checks_growth = False
-        self._checked_revision = 0
+        self._checked_revision = 0  # at which the growth of the database was last checked
         self._actor = actor
         self._shared = shared
         self._disk = disk
@@ -148,7 +147,8 @@ class Maintenance:
         """Run the database upkeep that is possible only while no transaction is open.
 
         This resets the SQLite WAL if that is due, lets the store read ahead, and runs a pending
-        step of a rewrite or a defragmentation.
+        step of a rewrite or a defragmentation. It also checks the database's growth, because a bulk
+        load can multiply the cost of a rewrite between two ticks.
         """
         self._wal_reset.go_on(self._store)
         self._disk.measure_if_due(self._store)
@@ -156,8 +156,8 @@ class Maintenance:
         self._store.read_ahead()
         if self.rewriting.running:
             self.rewriting.step()
-        elif self._checks_growth:
-            self._checks_growth = False
+        elif self._machine.revision != self._checked_revision:
+            self._checked_revision = self._machine.revision
             self.rewriting.start_if_grown()
             self.has_work |= self.rewriting.running
         if self._pending_vacuum is not None and not self.rewriting.running:
@@ -173,11 +173,9 @@ class Maintenance:
             self._request_checkpoint()  # which lets the raft node release its segments
 
     def tick(self, now: float) -> None:
-        """Check the volume and the database's growth, and continue a rewrite without writes."""
+        """Check the volume, and continue a rewrite without writes."""
         if now >= self._next_measuring or self._disk.is_tight:
             self._next_measuring, self._disk.needs_measuring = now + SLOW_SECONDS, True
-            if self._machine.revision != self._checked_revision:
-                self._checked_revision, self._checks_growth = self._machine.revision, True
         self.between_transactions()
         if self._pending_prune is not None:  # it may have waited for a rewrite
             self.prune()

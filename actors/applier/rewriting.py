@@ -3,7 +3,7 @@
 A rewrite (storage/maintenance/rewrite.py) starts for one of two reasons:
 
 - A defragmentation has much space to release.
-- The database has grown past a power of two, and its page size wastes space on its rows.
+- The database has grown past a power of two, and another page size would pay for the copy.
 
 A rewrite that fails, or that a snapshot or a restart interrupts, leaves the database as it was.
 """
@@ -53,7 +53,7 @@ class Rewriting:
         self._size_bits = store.sizes()[1].bit_length()
 
     def start_if_grown(self) -> None:
-        """Start a rewrite if the database has doubled and would be smaller with other pages."""
+        """Start a rewrite if the database has doubled and other pages suit it better."""
         in_use = self._store.sizes()[1]
         bits = in_use.bit_length()
         has_grown = bits > self._size_bits and in_use >= page_size.DATABASE_BYTES_MIN

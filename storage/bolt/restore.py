@@ -125,7 +125,9 @@ def make_database(
     only in the last call, when the database is complete.
     """
     directory, files = member / "db", OsFiles()
-    create(directory, files, choose_page_bytes(sample_lengths(file), file.size, PAGE_BYTES))
+    sample = sample_lengths(file)
+    page_bytes = choose_page_bytes(sample, file.size, PAGE_BYTES, is_copied_anyway=True)
+    create(directory, files, page_bytes)
     path = directory / generation(directory)
     connection = open_writer(directory)
     # The database has no readers yet and is discarded on failure, so it needs no journal or syncs.

@@ -28,12 +28,14 @@ SAVING_MIN: Final = 0.08
 GROWTH_MAX: Final = 0.12
 """The fraction by which the database may grow in return for smaller pages."""
 LARGE_BYTES: Final = 8192
-LARGE_DATABASE_BYTES: Final = 64 << 20
+LARGE_DATABASE_BYTES: Final = 16 << 20
 LARGE_SHARE_MIN: Final = 0.75
 """If this share of a large database's rows has LARGE_BYTES or more, so do its pages.
 
 Such rows span many small pages, and each page costs a system call whenever it is read or written.
 """
+CHEAP_COPY_BYTES: Final = 2 * LARGE_DATABASE_BYTES
+"""Saving those system calls pays for a copy only of a database that is smaller than this."""
 SAMPLE_PLACES: Final = 16
 SAMPLE_ROWS: Final = 32
 """A sample has this many consecutive rows from each of SAMPLE_PLACES places in the history."""
@@ -67,10 +69,13 @@ def sample_history(queries: Queries) -> list[Lengths]:
     return list(found.values())
 
 
-def choose_page_bytes(sample: Sequence[Lengths], data_bytes: int, current: int) -> int:
+def choose_page_bytes(
+    sample: Sequence[Lengths], data_bytes: int, current: int, *, is_copied_anyway: bool
+) -> int:
     """Return the smallest page size that suits `sample`, or `current` if a change gains little.
 
-    `data_bytes` is the size of the data from which the sample was taken.
+    `data_bytes` is the size of the data from which the sample was taken. A restore or a
+    defragmentation sets `is_copied_anyway`, because there a change costs nothing extra.
     """
     if not sample or data_bytes < DATABASE_BYTES_MIN:
         return current
@@ -78,7 +83,8 @@ def choose_page_bytes(sample: Sequence[Lengths], data_bytes: int, current: int) 
     # Large pages may shrink the data below the threshold, which must not bring small ones back.
     threshold = LARGE_DATABASE_BYTES // 2 if current >= LARGE_BYTES else LARGE_DATABASE_BYTES
     is_large = data_bytes >= threshold and large >= LARGE_SHARE_MIN * len(sample)
-    least = LARGE_BYTES if is_large else 0
+    is_cheap = is_copied_anyway or current >= LARGE_BYTES or data_bytes < CHEAP_COPY_BYTES
+    least = LARGE_BYTES if is_large and is_cheap else 0
     sizes = {page: estimate_bytes(sample, page) for page in PAGE_SIZES if page >= least}
     enough = max(ETCD_RATIO_MAX * estimate_etcd_bytes(sample), min(sizes.values()) * _NOISE)
     best = min(page for page, size in sizes.items() if size <= enough)

@@ -116,7 +116,8 @@ def begin_rewrite(
     copies = 1 if defragments else 4
     if files.free_bytes(directory) < copies * in_use + in_use // 8 + 2 * SPARE_BYTES:
         return None
-    page_bytes = choose_page_bytes([] if plain else sample_history(store), in_use, store.page_bytes)
+    sample = [] if plain else sample_history(store)
+    page_bytes = choose_page_bytes(sample, in_use, store.page_bytes, is_copied_anyway=defragments)
     frees_much = size - in_use >= max(FREE_BYTES_MIN, size // FREE_PART_MIN)
     lacks_checksums = store.execute("PRAGMA checksum_verification").get == "0"
     lacks_checksums |= not plain and lacks_row_checksums(store.execute)

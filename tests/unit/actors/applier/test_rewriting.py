@@ -98,7 +98,7 @@ def test_a_failed_rewrite_falls_back_to_vacuuming_in_place(
 def test_each_defragmentation_follows_a_copy_that_is_too_large_with_a_plain_one(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def misled(sample: list, _: int, current: int) -> int:
+    def misled(sample: list, _: int, current: int, **__: bool) -> int:
         return 16384 if sample else current
 
     monkeypatch.setattr(rewrite, "choose_page_bytes", misled)
@@ -122,7 +122,7 @@ def test_each_defragmentation_follows_a_copy_that_is_too_large_with_a_plain_one(
 def test_a_misjudged_page_size_does_not_take_a_growing_database_beyond_its_quota(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, page_bytes: int
 ) -> None:
-    monkeypatch.setattr(rewrite, "choose_page_bytes", lambda *_: 16384)
+    monkeypatch.setattr(rewrite, "choose_page_bytes", lambda *_, **__: 16384)
     bench.apply(*(put(n, b"%d" % n, b"x" * 10_000) for n in range(1, 31)))
     idle(bench)
 
@@ -143,9 +143,24 @@ def test_a_growing_database_gets_pages_that_fit_its_keys(
 
 def test_a_rewrite_of_a_grown_database_does_not_wait_for_ticks(bench: Bench) -> None:
     bench.apply(*(put(n, b"%01000d" % n, b"x" * 256) for n in range(1, 301)))
-    bench.actor.tick(Tick(0.0))
 
     for _ in range(200):
         bench.actor.flush(Flush())
+
+    assert bench.actor._store.page_bytes == 8192
+
+
+@pytest.mark.parametrize(("cheap_bytes", "page_bytes"), [(400_000, 8192), (200_000, 2048)])
+def test_large_values_get_large_pages_while_the_copy_is_cheap_or_in_a_defragmentation(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, cheap_bytes: int, page_bytes: int
+) -> None:
+    monkeypatch.setattr(page_size, "LARGE_DATABASE_BYTES", 100_000)
+    monkeypatch.setattr(page_size, "CHEAP_COPY_BYTES", cheap_bytes)
+    bench.apply(*(put(n, b"%d" % n, b"x" * 10_000) for n in range(1, 31)))
+    idle(bench)
+    assert bench.actor._store.page_bytes == page_bytes
+
+    bench.actor.vacuum(Vacuum(False))
+    idle(bench)
 
     assert bench.actor._store.page_bytes == 8192

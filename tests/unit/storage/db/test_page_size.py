@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from contextlib import closing
+from functools import partial
 
 import apsw
 import pytest
 
 from trouped.storage.db.page_size import (
+    CHEAP_COPY_BYTES,
     LARGE_DATABASE_BYTES,
     PAGE_SIZES,
     choose_page_bytes,
@@ -20,6 +22,8 @@ from trouped.storage.db.schema import TABLES
 
 ROWS = 1000
 GIGABYTE = 10**9
+
+choose = partial(choose_page_bytes, is_copied_anyway=True)
 
 
 def uniform(key: int, value: int) -> list[tuple[int, int, bool]]:
@@ -62,29 +66,44 @@ def test_the_estimate_is_close_to_what_sqlite_needs(page: int, key: int, value: 
     ],
 )
 def test_pages_grow_only_for_rows_that_fit_badly(key: int, value: int, page: int) -> None:
-    assert choose_page_bytes(uniform(key, value), GIGABYTE, 2048) == page
-    assert choose_page_bytes(uniform(key, value), GIGABYTE, page) == page
+    assert choose(uniform(key, value), GIGABYTE, 2048) == page
+    assert choose(uniform(key, value), GIGABYTE, page) == page
 
 
 def test_pages_shrink_when_small_rows_prevail_again() -> None:
-    assert choose_page_bytes(uniform(50, 10_000)[:200] + uniform(50, 256), GIGABYTE, 8192) == 2048
+    assert choose(uniform(50, 10_000)[:200] + uniform(50, 256), GIGABYTE, 8192) == 2048
 
 
 def test_a_rewrite_that_shrinks_a_large_database_is_not_undone() -> None:
     """Otherwise a defragmentation would alternate between two page sizes forever."""
     sample, size = uniform(50, 9400), LARGE_DATABASE_BYTES
-    page = choose_page_bytes(sample, size, 2048)
+    page = choose(sample, size, 2048)
     rewritten = int(size * estimate_bytes(sample, page) / estimate_bytes(sample, 2048))
     assert rewritten < size
 
-    assert choose_page_bytes(sample, rewritten, page) == page
+    assert choose(sample, rewritten, page) == page
 
 
 def test_old_versions_of_a_key_do_not_count_for_the_key_table() -> None:
-    assert choose_page_bytes([(500, 100, False)] * 512, GIGABYTE, 2048) == 2048
+    assert choose([(500, 100, False)] * 512, GIGABYTE, 2048) == 2048
 
 
 def test_a_small_database_keeps_its_page_size() -> None:
-    assert choose_page_bytes(uniform(1000, 256), 10**6, 2048) == 2048
-    assert choose_page_bytes(uniform(50, 10_000), 10**7, 2048) == 2048
-    assert choose_page_bytes([], GIGABYTE, 4096) == 4096
+    assert choose(uniform(1000, 256), 10**6, 2048) == 2048
+    assert choose(uniform(50, 10_000), 10**7, 2048) == 2048
+    assert choose([], GIGABYTE, 4096) == 4096
+
+
+@pytest.mark.parametrize(
+    ("value", "size", "current", "page"),
+    [
+        (10_000, CHEAP_COPY_BYTES - 1, 2048, 8192),
+        (10_000, CHEAP_COPY_BYTES, 2048, 2048),
+        (10_000, GIGABYTE, 8192, 8192),
+        (1024, GIGABYTE, 2048, 4096),
+    ],
+)
+def test_larger_pages_justify_copying_a_large_database_only_if_they_save_space(
+    value: int, size: int, current: int, page: int
+) -> None:
+    assert choose(uniform(50, value), size, current, is_copied_anyway=False) == page

@@ -189,7 +189,9 @@ def test_a_rewrite_needs_a_reason_and_room(driver: Filled, monkeypatch: pytest.M
 def test_a_change_of_page_size_leaves_room_for_both_files_to_double(
     driver: Filled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.storage.maintenance.rewrite.choose_page_bytes", lambda *_: 8192)
+    monkeypatch.setattr(
+        "trouped.storage.maintenance.rewrite.choose_page_bytes", lambda *_, **__: 8192
+    )
     monkeypatch.setattr(type(driver.store), "sizes", lambda _: (64 << 20, 64 << 20))
     monkeypatch.setattr(OsFiles, "free_bytes", lambda *_: 240 << 20)  # of a 384 MiB volume
 
