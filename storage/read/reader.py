@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import apsw
 
-from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
+from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from trouped.kv.auth.state import TOKEN_ROW, USERS_AND_ROLES
 from trouped.kv.cluster import Member, Past
 from trouped.kv.encoding import encode_kvs
@@ -26,7 +26,7 @@ from trouped.kv.migration.state import MigrationState
 from trouped.kv.range import has_filters, is_small, range_response
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import SUB_BITS, Deferred, Lease, Rehash, Result, row_id
-from trouped.kv.txn import read_txn
+from trouped.kv.txn import compares_hold, read_txn
 from trouped.raft.state import ConfState
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.leases import (
@@ -57,6 +57,7 @@ from trouped.storage.db.store import (
 from trouped.storage.db.table_sums import LEASES, stored_sums
 from trouped.storage.read.piece_cache import KEYS_MIN
 from trouped.storage.read.scan import HashScan, Scan, ScanPool, never
+from trouped.storage.read.txn_gets import read_gets
 from trouped.storage.read.txn_scan import TxnScan
 from trouped.storage.read.windows import BATCH_BYTES, EDGE
 from trouped.storage.read.write_scan import WriteScan
@@ -172,8 +173,19 @@ class View:
 
         Returns None if the response is so large that it needs a scan. Raises EtcdError.
         """
-        is_short = len(request.success) + len(request.failure) <= TXN_KEYS_UNCOUNTED
-        budget = None if is_short else SizeBudget(TXN_BYTES_MAX)
+        if len(request.success) + len(request.failure) <= TXN_KEYS_UNCOUNTED:
+            return self._any_txn(request, None)
+        succeeded = compares_hold(self._queries, request)
+        keys = []
+        for op in request.success if succeeded else request.failure:
+            asked = op.request_range
+            if asked.range_end or _has_options(asked):
+                return self._any_txn(request, SizeBudget(TXN_BYTES_MAX))
+            keys.append(asked.key)
+        gets = read_gets(self._queries, keys, self.revision, TXN_BYTES_MAX)
+        return None if gets is None else TxnResponse(succeeded=succeeded).SerializeToString() + gets
+
+    def _any_txn(self, request: TxnRequest, budget: SizeBudget | None) -> bytes | None:
         response = read_txn(self._queries, request, self.revision, self.compact_revision, budget)
         return None if budget is not None and budget.is_over else response.SerializeToString()
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 
-from trouped.base.varint import varint
-from trouped.etcdpb.rpc_pb2 import Compare, RangeResponse, ResponseHeader, TxnRequest, TxnResponse
+from trouped.etcdpb.rpc_pb2 import Compare, TxnRequest, TxnResponse
+from trouped.kv.encoding import range_header, response_op_prefix
 from trouped.kv.range import range_bounds
 from trouped.kv.txn import chosen_ranges, holds, holds_for_none
 from trouped.storage.read.range_pieces import RangePieces
@@ -65,11 +65,11 @@ class TxnScan(SlicedRead):
         """Return the pieces of the whole TxnResponse, without header, once the scan is done."""
         assert self._done, "the scan is not done"
         body = [TxnResponse(succeeded=self._succeeded).SerializeToString()]
-        head = RangeResponse(header=ResponseHeader(revision=self.revision)).SerializeToString()
+        head = range_header(self.revision)
         for answer in self._answers:
             response_range = [head, *answer.pieces, answer.tail()]
             size = sum(map(len, response_range))
-            body += _response_op(size), *response_range
+            body += response_op_prefix(size), *response_range
         return body
 
 
@@ -86,13 +86,3 @@ def all_hold(source: Source, compares: Iterable[Compare]) -> Generator[None, Non
         if not cursor.count and not holds_for_none(compare):
             return False
     return True
-
-
-def _response_op(size: int) -> bytes:
-    """Return the protobuf tags and lengths that precede a RangeResponse in a TxnResponse.
-
-    `size` is the length of the RangeResponse. The tags are those of TxnResponse.responses (field 3)
-    and ResponseOp.response_range (field 1).
-    """
-    response_range = b"\x0a" + varint(size)
-    return b"\x1a" + varint(len(response_range) + size) + response_range

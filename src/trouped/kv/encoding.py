@@ -7,9 +7,11 @@ gain comes from looking up the encoded form of each number instead of computing 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from trouped.base.varint import varint
+from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV
 
 NUMBERS_KEPT: Final = 8192
@@ -59,6 +61,22 @@ def encode_kvs(kvs: Iterable[KV], bytes_max: int) -> tuple[bytes, int, bytes, bo
         if bytes_max < 0:
             break
     return b"".join(parts), len(parts) // 2, key, bytes_max < 0
+
+
+def range_header(revision: int) -> bytes:
+    """Serialize the header with which a RangeResponse begins inside a txn."""
+    return RangeResponse(header=ResponseHeader(revision=revision)).SerializeToString()
+
+
+@lru_cache(maxsize=1024)
+def response_op_prefix(size: int) -> bytes:
+    """Return the protobuf tags and lengths that precede a RangeResponse in a TxnResponse.
+
+    `size` is the length of the RangeResponse. The tags are those of TxnResponse.responses (field 3)
+    and ResponseOp.response_range (field 1).
+    """
+    response_range = b"\x0a" + varint(size)
+    return b"\x1a" + varint(len(response_range) + size) + response_range
 
 
 def _encode_and_keep(kv: KV) -> bytes:

@@ -132,6 +132,11 @@ def _choose(reads: Reads, request: TxnRequest, response: TxnResponse) -> list[St
     return steps
 
 
+def compares_hold(reads: Reads, request: TxnRequest) -> bool:
+    """Return whether a txn takes its `success` branch."""
+    return all(_holds_now(reads, compare) for compare in request.compare)
+
+
 def _holds_now(reads: Reads, compare: Compare) -> bool:
     """Return whether a compare holds for every key in its range. Loads values only if needed."""
     if compare.range_end:
