@@ -47,7 +47,7 @@ SHARE_SECONDS: Final = 0.1
 """The minimum time that a scan keeps its connection before it can be preempted."""
 RESTARTS_MAX: Final = 20
 CACHE_KIB: Final = 2048
-"""The page cache of each connection. SQLite empties it after every write anyway."""
+"""Each connection's share of the pool's page cache. A range also uses those of idle connections."""
 
 _PROGRESS: Final = (
     "SELECT applied_index, revision, compact_revision, "
@@ -75,19 +75,20 @@ class ScanPool:
         self._path = path
         self.rests = rests
         self._idle: list[apsw.Connection] = []
-        self._lent = 0
+        self._lent: list[apsw.Connection] = []
         self.running: dict[SlicedRead, None] = {}
         self.counts = RangeCounts()
         self.pieces = PieceCache()
 
-    def take(self, *, whole: bool = False) -> apsw.Connection | None:
+    def take(self, *, whole: bool = False, by_key: bool = False) -> apsw.Connection | None:
         """Lend a connection; return None if none is available or file descriptors have run out.
 
         `whole` means that the read cannot be preempted, and keeps the connection until it finishes.
+        `by_key` means that it reads the history in key order, and so gains from a larger cache.
         """
-        if whole and self._lent >= POOL_MAX // 2:
+        if whole and len(self._lent) >= POOL_MAX // 2:
             return None
-        if self._lent == POOL_MAX and not self._preempt_oldest():
+        if len(self._lent) == POOL_MAX and not self._preempt_oldest():
             return None
         if not self._idle:
             try:
@@ -96,8 +97,21 @@ class ScanPool:
                 if not no_descriptor_left():
                     raise
                 return None
-        self._lent += 1
-        return self._idle.pop()
+        self._divide_cache(len(self._lent) + 1 if by_key else POOL_MAX)
+        self._lent.append(self._idle.pop())
+        return self._lent[-1]
+
+    def _divide_cache(self, shares: int) -> None:
+        """Give a share of the page cache to each lent connection, and to the next one.
+
+        Keys that were written in another order than they are listed return to the same pages of the
+        history many times. Reading a page again for each key can triple the time of a list.
+        """
+        *unused, following = self._idle
+        for connection in unused:
+            connection.release_memory()
+        for connection in (*self._lent, following):
+            connection.pragma("cache_size", -(POOL_MAX * CACHE_KIB // shares))
 
     def _preempt_oldest(self) -> bool:
         preemptible = [scan for scan in self.running if not scan.whole]
@@ -109,14 +123,12 @@ class ScanPool:
 
     def open_one(self) -> None:
         """Open one more connection."""
-        connection = open_reader(self._path)
-        connection.pragma("cache_size", -CACHE_KIB)
-        self._idle.append(connection)
+        self._idle.append(open_reader(self._path))
 
     def give_back(self, connection: apsw.Connection) -> None:
         """Take a connection back; it must not be in a transaction."""
         assert connection.txn_state() == apsw.SQLITE_TXN_NONE, "a scan left its transaction open"
-        self._lent -= 1
+        self._lent.remove(connection)
         self._idle.append(connection)
 
     def empty_caches(self) -> None:
@@ -163,6 +175,7 @@ class SlicedRead:
     restartable = True
     guarded = True  # reads keys, so it must be authorized again if the auth state changes
     whole = False  # must be read in one transaction
+    by_key = True  # see ScanPool.take
     changes = 0  # see windows.Source
 
     def __init__(self, pool: ScanPool, floor: int) -> None:
@@ -251,7 +264,7 @@ class SlicedRead:
 
     def _ready(self, now: float) -> bool:
         if self._connection is None:
-            self._connection = self._pool.take(whole=self.whole)
+            self._connection = self._pool.take(whole=self.whole, by_key=self.by_key)
             if self._connection is None:
                 return False
             self.queries = Queries(self._connection)
@@ -374,6 +387,7 @@ class SlicedHash(SlicedRead):
     """Base class for hashing the store in steps, at a given revision (0 for the newest)."""
 
     guarded = False
+    by_key = False
 
     def __init__(self, pool: ScanPool, revision: int, floor: int) -> None:
         super().__init__(pool, floor)
