@@ -318,12 +318,14 @@ class _Transaction:
         self._connection.execute("BEGIN")
         try:
             return View(self._queries)
-        except BaseException:
-            self.__exit__()
+        except BaseException as error:
+            self.__exit__(type(error))
             raise
 
-    def __exit__(self, *_: object) -> None:
-        self._connection.execute("COMMIT")
+    def __exit__(self, raised: type[BaseException] | None, *_: object) -> None:
+        # SQLite ends the transaction itself at a damaged page. A failed COMMIT would hide why.
+        if raised is None or self._connection.in_transaction:
+            self._connection.execute("COMMIT")
 
 
 class Reader:

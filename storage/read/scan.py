@@ -305,7 +305,8 @@ class SlicedRead:
     def _end(self) -> None:
         if self._in_transaction:
             assert self._connection is not None
-            self._connection.execute("COMMIT")
+            if self._connection.in_transaction:  # SQLite ends it itself at a damaged page
+                self._connection.execute("COMMIT")
             self._in_transaction = False
 
     def kvs(self, key: bytes, end: bytes | None, *, values: bool = True) -> Iterator[KV | None]:

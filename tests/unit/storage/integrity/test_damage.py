@@ -15,7 +15,7 @@ import pytest
 from tests.support.durability.damage import flip, flip_in, zero_page_with
 from tests.support.kv.driver import SqliteDriver
 from tests.support.storage.checks import raises_damage, scrub, start
-from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
+from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
 from trouped.raft.state import ConfState, Entry, HardState
 from trouped.storage.bolt.dump import dump
 from trouped.storage.db import database
@@ -57,6 +57,17 @@ def read(directory: Path) -> None:
     assert {kv.key: kv.value for kv in found.kvs} == VALUES
 
 
+def gets(directory: Path) -> None:
+    txn = TxnRequest(success=[{"request_range": {"key": key}} for key in VALUES] * 2)
+    with closing(SqliteDriver(directory)) as driver, driver.reader.view() as view:
+        view.txn(txn)
+
+
+def scan(directory: Path) -> None:
+    with closing(SqliteDriver(directory)) as driver:
+        driver.range_of_scan(RangeRequest(key=b"a", range_end=b"\0"))
+
+
 def snapshot(directory: Path) -> None:
     with closing(SnapshotSource(directory, FILES)) as source:
         list(source.check())
@@ -75,7 +86,7 @@ def rewrite(directory: Path) -> None:
             pass
 
 
-READERS = [read, scrub, snapshot, backup, rewrite]
+READERS = [read, gets, scan, scrub, snapshot, backup, rewrite]
 each_damage = pytest.mark.parametrize(
     ("damage", "text"),
     [(how, text) for how in (flip_in, zero_page_with) for text in (b"SHORT VALUE", b"THE END")],
