@@ -184,6 +184,16 @@ def test_entries_up_to_an_awaited_index_go_at_once() -> None:
     assert applier.indexes() == [1, 2]
 
 
+def test_batching_resumes_right_after_the_awaited_entry() -> None:
+    queue, applier = queue_of(log_of(5))
+    queue.awaited(2)
+
+    for index in (2, 3):
+        queue.send_due(index, 10.0)
+
+    assert applier.indexes() == [1, 2]
+
+
 def test_entries_that_come_seldom_go_at_once() -> None:
     queue, applier = queue_of(log_of(5))
 

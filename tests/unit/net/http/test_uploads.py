@@ -19,6 +19,7 @@ from trouped.net.http.upload_budget import (
     QUICK_STEP_SECONDS,
     REFUSAL_SECONDS,
     STALL_SECONDS,
+    Upload,
     UploadBudget,
 )
 
@@ -262,6 +263,25 @@ def test_large_requests_wait_while_the_server_is_congested(connect):
 
     assert client.received == [MESSAGE]
     assert not server.timers
+
+
+def test_a_step_that_does_not_fit_waits_and_is_not_overtaken():
+    budget = Server(capacity=1000).budget
+
+    def begin(size: int, allowed: int) -> Upload:
+        upload = Upload(object(), size, allowed, lambda: None, pytest.fail, budget.clock())
+        budget.arrived(upload, allowed)
+        return upload
+
+    oldest, large, small = begin(500, 100), begin(1200, 100), begin(60, 10)
+    budget.arrived(large, 500)
+    budget.arrived(small, 50)
+    newcomer = begin(20, 10)
+    assert [one.allowed for one in (large, small, newcomer)] == [500, 50, 10]
+
+    budget.release(oldest, large)
+    assert [one.allowed for one in (small, newcomer)] == [60, 20]
+    assert begin(1200, 240).allowed == 240
 
 
 def send_large(wire: Wire, count: int) -> None:
