@@ -127,7 +127,9 @@ _LOAD: Final = (
         "--data-dir m1.etcd", "member_commands:show_page"),
     _inspection(
         "explain", "[KEY]", "explain a key, lock or lease ID; without one, the slowest requests",
-        "/jobs/lock", "tools.explain_key:run", flags=(
+        "/jobs/lock", "tools.explain_key:run",
+        details="A lease ID is hexadecimal, as etcdctl prints it.\n"
+        "Only a number of 17 to 19 digits is read as decimal.", flags=(
             *_SLOWEST,
             Option("kept", "bool", False, "only those that gateways kept, newest first"))),
     _inspection(

@@ -26,6 +26,7 @@ class Site:
     def __init__(self) -> None:
         self.now = 100.0
         self.lines: list[dict[str, Any]] = []
+        self.has_key = True
         self.peers: list[MemberAnswer] = []
         self.ends = EndedLeases(SimpleNamespace(info=lambda _, **line: self.lines.append(line)))
         self.writes = RecentWrites(lambda _: "", lambda: self.now)
@@ -52,7 +53,8 @@ class Site:
         if query == "key-stored":
             key = {"name": "k", "hex": "6b", "exists": False, "revision": REVISION, "lease": LEASE}
             found = {"applied_index": 1, "revision": REVISION, "compact_revision": 0}
-            found |= {"key": key, "lock": None, "leases": []}
+            found |= {"key": key if self.has_key else None, "lock": None}
+            found |= {"leases": [], "deleted": []}
             return [MemberAnswer("1", "m1", found), *self.peers]
         leases, periods = arguments["leases"], self.timeouts.leaderless_periods(self.now)
         gateway = {
@@ -65,8 +67,8 @@ class Site:
         found = {"gateway-0": gateway, "applier": self.ends.report(leases, 1 << 40)}
         return [MemberAnswer("1", "m1", found)]
 
-    def explained(self) -> dict[str, str]:
-        return {line["label"]: line["text"] for line in explain(self, b"k", 0)["lines"]}
+    def explained(self, lease: int = 0) -> dict[str, str]:
+        return {line["label"]: line["text"] for line in explain(self, b"k", lease)["lines"]}
 
 
 @pytest.fixture
@@ -102,6 +104,23 @@ def test_change_of_leader_is_shown_if_it_came_while_the_lease_ran_out(
     site.now = 130
 
     assert ("lost or changed" in site.explained()["Leader"]) == is_shown
+
+
+def test_a_lease_whose_id_is_also_a_key_is_pointed_out(site: Site) -> None:
+    site.expire(120)
+    assert "Note" not in site.explained(LEASE + 1)
+    assert site.explained(LEASE)["Note"].endswith("ask for it as 0000000000000007")
+
+    site.has_key = False
+    assert "Note" not in site.explained(LEASE)
+
+
+def test_an_unknown_id_is_said_to_be_hexadecimal(site: Site) -> None:
+    site.has_key = False
+
+    line = site.explained(parse_lease("1234"))["Lease"]
+
+    assert line.startswith("none has the hexadecimal ID 0000000000001234;")
 
 
 def test_keep_alive_that_came_too_late(site: Site) -> None:

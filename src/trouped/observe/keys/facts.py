@@ -76,7 +76,8 @@ def explain(members: Members, key: bytes, lease: int) -> dict[str, Any]:
         if of_id and of_id["end"] and of_id["key_count"]:
             of_id["keys"] = _deleted_keys(members, newest, of_id["end"]["revision"])
     facts["also_lease"] = f"{lease:016x}" if is_lease and (row or lock) else None
-    facts["unknown_lease"] = bool(key and lease and not (is_lease or row or lock))
+    is_unknown = key and lease and not (is_lease or row or lock)
+    facts["unknown_lease"] = f"{lease:016x}" if is_unknown else None
     return facts | {"lines": sentences.lines(facts)}
 
 

@@ -58,7 +58,8 @@ class _Writer:
         elif key and key["exists"]:
             yield "Lease", "none"
         elif facts["unknown_lease"]:
-            yield "Lease", f"none has this ID; not known whether one had: {_ENDS_FORGOTTEN}"
+            unknown = f"not known whether one had: {_ENDS_FORGOTTEN}"
+            yield "Lease", f"none has the hexadecimal ID {facts['unknown_lease']}; {unknown}"
         if key and (key["revision"] or key["watchers"] or not lock):
             yield from self._watchers(key)
         if facts["also_lease"]:
