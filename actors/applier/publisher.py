@@ -65,6 +65,7 @@ class Publisher:
             rows, facts = [], machine.take_lease_facts()
             if facts:  # first, because `report_leases` vouches for the published revision
                 self.ended_leases.add(machine.take_ended_leases(), facts, revision)
+                self._shared.lease_index = index  # before any client can learn of a revocation
             self.publish_state(machine)
         for gateway, feed in self._gateways.items():
             if gateway in answers or feed.gateway.subscribed:
@@ -113,11 +114,7 @@ class Publisher:
         self._shared.applied_index = machine.applied_index
 
     def _send_lease_facts(self, index: int, facts: list[LeaseFact]) -> None:
-        """Send the lessor the changes to leases that entries up to `index` have made.
-
-        The index is also written to shared memory, so that the lessor can detect a lost message.
-        """
-        self._shared.lease_index = index
+        """Send the lessor the changes to leases that entries up to `index` have made."""
         self._lease_counts.note(facts)
         if self._actor.links.is_open("lessor"):
             events, leases, seconds, granted = zip(*facts, strict=True)

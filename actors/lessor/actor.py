@@ -17,7 +17,8 @@ leader's lessor.
 
 LeaseFacts messages may be lost. Shared memory holds the index of the latest lease change, so the
 lessor notices a gap and rereads the leases from the database. It reads a few pages at a time, and
-handles its messages in between.
+handles its messages in between. While it lacks a change, it looks up each lease that it is asked
+about, because a client may already know that the lease is revoked.
 """
 
 from __future__ import annotations
@@ -314,6 +315,8 @@ class LessorActor(Actor):
         core = self._core
         if not leases:
             return []
+        if self._applier.lease_index > self._synced or self._must_read or self._reading:
+            self._drop_revoked(leases)
         if kinds.count(LeaseKind.RENEW) == len(kinds):
             seconds = [core.renew(lease_id, now) for lease_id in leases]
         else:
@@ -326,6 +329,17 @@ class LessorActor(Actor):
         if UNKNOWN in seconds:
             self._look_up_unknown(leases, kinds, seconds, now)
         return seconds
+
+    def _drop_revoked(self, leases: list[int]) -> None:
+        """Drop the clocks of those of `leases` that the database shows to have been revoked."""
+        reader, core = self._database(), self._core
+        if reader is None:
+            return
+        found = reader.some(leases)
+        for lease_id in leases:
+            clock, lease = core.clocks.get(lease_id), found.get(lease_id)
+            if clock is not None and (lease is None or lease.granted_index != clock.granted_index):
+                core.revoked(lease_id, clock.granted_index)
 
     def _look_up_unknown(
         self, leases: list[int], kinds: bytes, seconds: list[int], now: int

@@ -88,8 +88,8 @@ class ApplierState(SharedState):
     lease_index = Slot(
         Cell.SHARED + 5,
         ordering=Ordering.DATABASE,
-        if_stale="The lessor notices a lost LeaseFacts message one tick later.",
-        why_shared="It reveals that a message was lost.",
+        if_stale="It is written before any client learns of the change.",
+        why_shared="It reveals that a LeaseFacts message is in flight or lost.",
     )
     """The index of the last transaction that changed leases."""
 

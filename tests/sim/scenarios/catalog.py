@@ -94,6 +94,7 @@ SCENARIOS = {
     "restored-alone": Listing("histories:RestoredAlone", 3),
     "forced-copy": Listing("histories:ForcedCopy", 3),
     "old-lessor": Listing("timers:OldLessor", 3),
+    "revoked-at-a-follower": Listing("timers:RevokedAtAFollower", 2),
     "fleet": Listing("fleet:Fleet", 4, allows_tiny=False),
     "joins": Listing("joins:Joins", 8, ("LOG promoted this member to a voter",)),
     "founding": Listing("joins:Founding", 6),

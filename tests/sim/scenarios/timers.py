@@ -124,6 +124,35 @@ class UnusedToken(Scenario):
         assert answer.text == INVALID_AUTH_TOKEN.text
 
 
+class RevokedAtAFollower(Scenario):
+    """A follower does not renew a lease that it has revoked before the leader has."""
+
+    sizes = (3,)
+
+    async def run(self) -> None:
+        await self.begin()
+        await asyncio.sleep(2.0)
+        cluster = self.cluster
+        leader = await cluster.await_leader()
+        holder, other = (
+            Client(cluster, "client", member=member, patience_seconds=8.0)
+            for member in cluster.others(leader)
+        )
+        await holder.insist("Lease/LeaseGrant", "exists", ID=1, TTL=60)
+        assert (await holder.call("Lease/LeaseKeepAlive", ID=1)).TTL == 60
+
+        leader.freeze("applier", 0.5)
+        await holder.call("Lease/LeaseRevoke", ID=1)
+        renewed, left = await asyncio.gather(
+            holder.call("Lease/LeaseKeepAlive", ID=1), other.call("Lease/LeaseTimeToLive", ID=1)
+        )
+        assert not renewed.TTL, "a lease is renewed after its revocation"
+        assert left.TTL == -1, "a lease has time left after its revocation"
+
+        await other.call("Lease/LeaseGrant", ID=1, TTL=30)
+        assert (await holder.call("Lease/LeaseKeepAlive", ID=1)).TTL == 30
+
+
 class OldLessor(Scenario):
     """Leases that are kept alive outlive frozen lessors and deposed leaders (etcd #15247)."""
 

@@ -56,6 +56,10 @@ class Leases:
         self._promised_until[lease] = min(self._promised_until[lease], self._cluster.scheduler.now)
         await self._client.call("Lease/LeaseRevoke", ID=lease)
         assert lease in self._history.revoked_at
+        renewed = await self._client.call("Lease/LeaseKeepAlive", ID=lease)
+        assert not renewed.TTL, f"lease {lease} is renewed after its revocation"
+        left = await self._client.call("Lease/LeaseTimeToLive", ID=lease)
+        assert left.TTL == -1, f"lease {lease} has time left after its revocation"
 
     def _check_gone(self) -> None:
         lease, self._lease = self._lease, 0

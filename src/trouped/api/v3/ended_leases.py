@@ -1,4 +1,4 @@
-"""Tells whether the renewal of a lease that is gone is an error of its client, or routine."""
+"""Remembers ended leases, so that their renewals are neither confirmed nor all taken for errors."""
 
 from __future__ import annotations
 
@@ -16,6 +16,9 @@ class EndedLeases:
 
     def __init__(self) -> None:
         self._was_renewed: OrderedDict[int, bool] = OrderedDict()
+
+    def __contains__(self, lease: int) -> bool:
+        return lease in self._was_renewed
 
     def revoked(self, lease: int) -> None:
         """Note that a client has asked to revoke a lease."""

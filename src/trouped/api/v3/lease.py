@@ -15,6 +15,9 @@ Rules (from etcd's v3rpc/lease.go and v3_server.go):
    has answered, so that a large list is not held in memory while the call waits.
 4. A response that may be large is built only when the client's send buffer has space, so a client
    that stops reading uses little memory.
+
+A follower can acknowledge a revocation before the leader has applied it. A gateway therefore checks
+the database before it renews a lease that it has been asked to revoke.
 """
 
 from __future__ import annotations
@@ -124,7 +127,7 @@ class LeaseService:
 
     def lease_keep_alive(self, call: Call) -> KeepAlives:
         """Open a stream of keep-alives."""
-        return KeepAlives(self._backend, call, self._not_renewed)
+        return KeepAlives(self._backend, call, self._ended, self._not_renewed)
 
     def _not_renewed(self, call: Call, lease: int, may_have_expired: bool) -> None:
         if self._ended.renewed(lease, may_have_expired=may_have_expired):
@@ -256,16 +259,17 @@ class _TimeToLive:
 class _Renewal:
     """A keep-alive in flight. `seconds` is the lease's new TTL, or None until it is known."""
 
-    __slots__ = ("header", "lease", "seconds")
+    __slots__ = ("header", "lease", "seconds", "ttl_max")
 
     def __init__(self, header: bytes, lease: int) -> None:
         self.header = header
         self.lease = lease
         self.seconds: int | None = None
+        self.ttl_max = 0  # if not 0, the most that the response may promise
 
 
-class _PermissionCheck:
-    """The pending permission check of one lease keep-alive.
+class _PendingCheck:
+    """The pending check of one keep-alive: of the caller's permissions, or that the lease exists.
 
     It waits for a database read, and passes a failure on to the keep-alive stream.
     """
@@ -287,8 +291,13 @@ class KeepAlives:
     """One LeaseKeepAlive stream. Responses are sent in request order, batched into one write."""
 
     def __init__(
-        self, backend: Backend, call: Call, not_renewed: Callable[[Call, int, bool], None]
+        self,
+        backend: Backend,
+        call: Call,
+        ended: EndedLeases,
+        not_renewed: Callable[[Call, int, bool], None],
     ) -> None:
+        self._ended = ended
         self._not_renewed = not_renewed
         self._renewed_until = -inf  # a lease of this stream that ends before then was revoked
         self._backend = backend
@@ -317,21 +326,38 @@ class KeepAlives:
         status = backend.status()
         renewal = _Renewal(backend.header(status.revision), lease)
         self._in_flight.append(renewal)
-        if backend.guard.on or status.auth_enabled:
-            backend.read(_PermissionCheck(self, renewal), self._check, serializable=True)
+        if backend.guard.on or status.auth_enabled or lease in self._ended:
+            backend.read(_PendingCheck(self, renewal), self._check, serializable=True)
         else:
             backend.ask_lessor(RENEW, lease, self, renewal)
 
-    def _check(self, view: View, pending: _PermissionCheck) -> None:
+    def _check(self, view: View, pending: _PendingCheck) -> None:
         """Renew the lease if the caller may write all of its keys. Raises EtcdError otherwise."""
         guard, lease = self._backend.guard, pending.renewal.lease
         guard.check_known(self.call, view)
         if guard.on:
             check_lease(guard.state, guard.caller(self.call, view), lease, view.lease_key)
-        self._backend.ask_lessor(RENEW, lease, self, pending.renewal)
+        if lease not in self._ended:
+            self._backend.ask_lessor(RENEW, lease, self, pending.renewal)
+        elif view.lease(lease) is None:  # unless this member lacks a later grant of the ID
+            self._backend.read(pending, self._check_ended, serializable=False)
+        else:
+            self._check_ended(view, pending)
+
+    def _check_ended(self, view: View, pending: _PendingCheck) -> None:
+        """Answer that the lease is gone, or else renew the lease that has its ID now."""
+        renewal = pending.renewal
+        if (lease := view.lease(renewal.lease)) is None:
+            self.responded(renewal, 0)
+            self.settle()
+        else:
+            renewal.ttl_max = lease.ttl  # the leader may still answer for the revoked lease
+            self._backend.ask_lessor(RENEW, renewal.lease, self, renewal)
 
     def responded(self, token: _Renewal, seconds: int) -> None:
         """Record the lessor's response to a keep-alive. An unknown lease gets TTL 0."""
+        if token.ttl_max:
+            seconds = min(seconds, token.ttl_max)
         if seconds > 0:
             token.seconds, self._renewed_until = seconds, env.monotonic() + seconds
         else:

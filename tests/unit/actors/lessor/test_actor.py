@@ -28,6 +28,7 @@ from trouped.kv.auth.management import AuthOp
 from trouped.kv.batch import Op
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.policy.lease_expiry import AGAIN, SECOND_NS, UNKNOWN
+from trouped.storage.db.leases import LeaseReader
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
@@ -408,3 +409,29 @@ def test_stats_list_the_leases_that_expire_next(bench: Bench) -> None:
 
     assert response["lease"] == "1a"
     assert isinstance(response["seconds"], float)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_revoked_lease_is_not_renewed_before_the_appliers_message_arrives(
+    bench: Bench, *, is_lost: bool
+) -> None:
+    bench.lead()
+    for lease in (1, 2, 3):
+        bench.grant(lease)
+    bench.apply(LeaseRevokeRequest(ID=1), LeaseRevokeRequest(ID=2), notify=False)
+    bench.grant(2, ttl=5, notify=False)
+    if is_lost:
+        bench.actor.welcomed(Welcome("applier", 2, []))
+        bench.grant(4)
+
+    assert bench.ask(1, 2, 3) == [UNKNOWN, 5, 10]
+
+
+def test_a_renewal_reads_no_database_while_the_lessor_is_current(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.lead()
+    bench.grant(1)
+    monkeypatch.delattr(LeaseReader, "some")
+
+    assert bench.ask(1) == [10]

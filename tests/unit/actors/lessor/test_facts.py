@@ -8,6 +8,7 @@ import pytest
 from prometheus_client.core import Metric
 
 from tests.support.actors.applier import Bench
+from trouped.actors.applier.publisher import Publisher
 from trouped.actors.messages import LeaseFacts
 from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.metrics.lease import lease_families
@@ -15,6 +16,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent
+from trouped.kv.machine import Machine
 from trouped.transport.shm.table import Cell
 
 
@@ -61,6 +63,22 @@ def test_the_lessor_gets_one_message_per_transaction(bench: Bench) -> None:
         )
     ]
     assert bench.actor.shm.get("applier", ApplierState.lease_index.cell) == 2
+
+
+def test_shared_memory_shows_a_lease_change_before_its_entry_counts_as_applied(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state, publish, seen = ApplierState(bench.actor.shm), Publisher.publish_state, []
+
+    def note_and_publish(publisher: Publisher, machine: Machine) -> None:
+        seen.append(state.lease_index)
+        publish(publisher, machine)
+
+    monkeypatch.setattr(Publisher, "publish_state", note_and_publish)
+
+    bench.apply(granting(5), revoking(5))
+
+    assert seen == [2]
 
 
 def test_nothing_is_reported_before_the_commit(

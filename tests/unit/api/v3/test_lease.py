@@ -280,6 +280,24 @@ def test_a_failed_lessor_request_fails_the_call(service: LeaseService, backend: 
 # --- keep-alives ----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("is_granted_again", [False, True])
+def test_the_renewal_of_a_lease_that_was_revoked_here_needs_a_linearizable_read(
+    service: LeaseService, backend: Backend, *, is_granted_again: bool
+) -> None:
+    call: Any = Stream()
+    service.lease_revoke(Caller(), LeaseRevokeRequest(ID=5).SerializeToString())  # type: ignore[arg-type]
+    service.lease_keep_alive(call).on_message(keep_alive(5))
+
+    pending, serve, _ = backend.reads.pop()
+    serve(Emptied(), pending)
+    pending, serve, is_serializable = backend.reads.pop()
+    serve(View() if is_granted_again else Emptied(), pending)
+
+    assert not is_serializable
+    assert len(backend.asked) == is_granted_again
+    assert [message.TTL for message in call.messages] == ([] if is_granted_again else [0])
+
+
 def test_keep_alives_are_answered_in_order_when_they_can_be(
     service: LeaseService, backend: Backend
 ) -> None:
