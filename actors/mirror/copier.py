@@ -189,6 +189,7 @@ class Copier:
                 await self._steps.take(Verb.COPY, rows)
         if history.revision < start.revision:
             raise SourceError("the source's snapshot came from a member that lags")
+        watch.limit_unread(BUFFER_BYTES)
         await self._steps.take(
             Verb.END_COPY, history.revision, history.compact_revision, history.blanks
         )

@@ -61,6 +61,11 @@ class Responses:
         """See `ClientCall.limit_messages`."""
         self._call.limit_messages(bytes_max)
 
+    def limit_unread(self, limit: int) -> None:
+        """Replace the `limit` with which the call began. Queued responses are kept."""
+        self._limit = limit
+        self._call.reading = self._bytes < limit
+
     def on_message(self, message: bytes) -> None:
         """Queue a response."""
         self._messages.append(message)
