@@ -12,6 +12,7 @@ from google.protobuf.wrappers_pb2 import UInt64Value
 from tests.support.actors.config import actor_config
 from tests.support.kv.driver import SqliteDriver
 from tests.support.migration.model.etcd import checked
+from tests.support.migration.model.memory import RESPONSE_BYTES, MirrorMemory
 from tests.support.migration.model.network import client_of
 from trouped.actors.gateway.migration.relay import Relay
 from trouped.actors.mirror.jobs import Jobs
@@ -61,6 +62,7 @@ class Copy:
         for entry in entries:
             self._apply(entry)
         self._replica = self._new_replica()
+        self.memory = MirrorMemory(self._new_replica())
 
     @property
     def state(self):
@@ -101,14 +103,14 @@ class Copy:
         self.kill_mirror()
         replica, self._mirror_tasks = self._new_replica(), set()
         jobs = Jobs(
-            Source(client_of(self.addresses), replica),
+            Source(client_of(self.addresses, self.memory.note), replica),
             replica,
             self._propose,
             lambda _: None,
             log=_NoLog(),
             download=self.driver.directory / f"snapshot-{random.getrandbits(32)}",
             quota_bytes=0,
-            response_bytes_max=1 << 20,
+            response_bytes_max=RESPONSE_BYTES,
         )
         context = contextvars.copy_context()
         context.run(_process.set, self._mirror_tasks)

@@ -8,11 +8,14 @@ import random
 from contextlib import closing
 
 from tests.support.kv.driver import SqliteDriver
+from tests.support.migration.model.memory import FRAGMENT_BYTES
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.etcdpb.kv_pb2 import Event
 from trouped.kv.errors import Code, EtcdError, by_number, by_text
 from trouped.storage.bolt.dump import dump
 
 MEMBERS = 3
+REVISIONS_PER_RESPONSE = 1000
 
 
 def checked(result):
@@ -20,6 +23,12 @@ def checked(result):
     if isinstance(result, int) and result < 0:
         raise EtcdError(by_number(-result))
     return (result, b"") if isinstance(result, int) else result
+
+
+def keys_put_by(request):
+    if isinstance(request, pb.TxnRequest):
+        return [op.request_put.key for op in request.success if op.HasField("request_put")]
+    return [request.key] if isinstance(request, pb.PutRequest) else []
 
 
 def lease_ttls(cluster):
@@ -40,7 +49,9 @@ class Etcd:
         self.driver = SqliteDriver(directory)
         self.log, self.alarms = [], set()
         self.keys = []
-        """The key of each revision, from revision 2."""
+        """The last key of each revision, from revision 2."""
+        self.puts = {}
+        """The keys that each revision has put."""
         self.index = 1
         self.received = []
         """The methods of the calls that were sent to this cluster."""
@@ -52,12 +63,13 @@ class Etcd:
         return self.driver.machine.revision
 
     def write(self, request):
-        """Apply a put, a compaction or an alarm, and return the revision. Raises EtcdError."""
+        """Apply a request, and return the revision. Raises EtcdError."""
         self.index += 1
         revision, _ = checked(self.driver.propose(request)[0])
         self.log.append(request)
-        if isinstance(request, pb.PutRequest):
-            self.keys.append(request.key)
+        if keys := keys_put_by(request):
+            self.keys.append(keys[-1])
+            self.puts[revision] = keys
         with self.driver.reader.view() as view:
             self.alarms = {member_id for member_id, _ in view.alarms()}
         return revision
@@ -122,7 +134,8 @@ class Etcd:
 
 async def _watch(request, address):
     """Yield a watch's responses. A proxy resumes it at whichever cluster it reaches."""
-    revision = request.create_request.start_revision
+    create = request.create_request
+    revision = create.start_revision
     while True:
         etcd = address.server
         if not isinstance(etcd, Etcd) or revision > etcd.revision:
@@ -138,9 +151,29 @@ async def _watch(request, address):
             response.compact_revision = revision + 1
             yield response
             return
-        with etcd.driver.reader.view() as view:
-            for number in range(max(revision, 2), etcd.revision + 1):
-                read = pb.RangeRequest(key=etcd.keys[number - 2], revision=number)
-                response.events.add(kv=pb.RangeResponse.FromString(view.range(read)).kvs[0])
-        revision = etcd.revision + 1
-        yield response
+        stop = min(etcd.revision + 1, revision + REVISIONS_PER_RESPONSE)
+        if create.range_end:  # the other watch is of a key that is never written
+            response.events.extend(_events(etcd, range(max(revision, 2), stop)))
+        revision = stop
+        for message in _fragments(response) if create.fragment else (response,):
+            yield message
+
+
+def _events(etcd, revisions):
+    with etcd.driver.reader.view() as view:
+        for revision in revisions:
+            for key in etcd.puts[revision]:
+                found = view.range(pb.RangeRequest(key=key, revision=revision))
+                yield Event(kv=pb.RangeResponse.FromString(found).kvs[0])
+
+
+def _fragments(response):
+    """Split a response as etcd does: between any two events, even of one revision."""
+    part = pb.WatchResponse(header=response.header)
+    for event in response.events:
+        if part.events and part.ByteSize() + event.ByteSize() >= FRAGMENT_BYTES:
+            part.fragment = True
+            yield part
+            part = pb.WatchResponse(header=response.header)
+        part.events.append(event)
+    yield part

@@ -112,9 +112,10 @@ async def bad_day(world):
     world.addresses[:] = [Address(world.source, kind) for _ in range(chance.randint(1, 2))]
     for _ in range(chance.randrange(20)):
         world.put_directly(world.source)
-    first = await world.new_copy()
-    await until(lambda: first.state.phase == Phase.FOLLOWING)
     async with asyncio.TaskGroup() as group:
+        group.create_task(world.write_bursts())
+        first = await world.new_copy()
+        await until(lambda: first.state.phase == Phase.FOLLOWING)
         load = group.create_task(world.use())
         for _ in range(STEPS):
             ended = world.has_ended()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import selectors
+from math import inf
 
 from trouped.kv.errors import Code, EtcdError
 from trouped.net.client.client import Client
@@ -56,7 +57,7 @@ class Address:
             self.cut()
 
 
-def client_of(addresses):
+def client_of(addresses, on_response=lambda call, response: None):
     """Return the real client with failover, on the modelled network."""
 
     async def open_connection(endpoint):
@@ -66,7 +67,7 @@ def client_of(addresses):
         is_unhealthy = address.kind == "balancer" and server is not None and server.alarms
         if (server is None and address.kind != "proxy") or is_unhealthy:
             raise OSError("connection refused")
-        return Connection(address)
+        return Connection(address, on_response)
 
     endpoints = tuple(Endpoint(str(number), is_secure=False) for number in range(len(addresses)))
     client = Client(ClientConfig(endpoints, in_server=True, keepalive_seconds=0))
@@ -77,8 +78,8 @@ def client_of(addresses):
 class Connection:
     """Stands in for a GrpcClientConnection."""
 
-    def __init__(self, address):
-        self.address, self.calls = address, []
+    def __init__(self, address, on_response):
+        self.address, self.on_response, self.calls = address, on_response, []
         self.lost, self.calls_begun = False, 0
         address.connections.append(self)
 
@@ -108,12 +109,13 @@ class Call:
     def __init__(self, connection, path, receiver):
         self._connection, self._path, self._receiver = connection, path, receiver
         self._task, self._addressee = None, connection.address.server
+        self.reading, self._message_bytes_max = True, inf
 
     def send(self, request, *, last):
         self._task = asyncio.create_task(self._run(request))
 
     def limit_messages(self, bytes_max):
-        """The model's responses are small."""
+        self._message_bytes_max = bytes_max
 
     def cancel(self):
         if self in self._connection.calls:
@@ -143,6 +145,12 @@ class Call:
         try:
             async for response in address.server.serve(method, request, address):
                 await self._travel()
+                while not self.reading:
+                    await asyncio.sleep(0.005)
+                if response.ByteSize() > self._message_bytes_max:
+                    self.end(Code.RESOURCE_EXHAUSTED, "received message larger than max")
+                    return
+                self._connection.on_response(self, response)
                 self._receiver.on_message(response.SerializeToString())
         except EtcdError as error:
             self.end(error.status.code, error.status.text)

@@ -9,7 +9,8 @@ from contextlib import suppress
 from unittest.mock import patch
 
 from tests.support.migration.model.copy import Copy, track_tasks
-from tests.support.migration.model.etcd import Etcd
+from tests.support.migration.model.etcd import Etcd, keys_put_by
+from tests.support.migration.model.memory import REVISION_BYTES, scaled_down
 from tests.support.migration.model.network import Address, VirtualLoop
 from trouped.environment import env
 from trouped.etcdpb import rpc_pb2 as pb
@@ -19,6 +20,8 @@ from trouped.policy.migration.identity import TRUST_SECONDS
 
 SOURCE_ID = 9
 EFFECTS = {"KV/Put", "Maintenance/Alarm", "Auth/AuthStatus"}
+BURSTS = ((12, REVISION_BYTES - 200), (36, REVISION_BYTES - 200), (100, 3000), (1100, 100))
+"""How many revisions a burst has, and the bytes of each one's values."""
 
 
 def run(folder, seed, story):
@@ -28,9 +31,9 @@ def run(folder, seed, story):
     loop.set_task_factory(track_tasks)
     loop.set_exception_handler(lambda _, context: failures.append(context))
     folder.mkdir(exist_ok=True)
-    world = World(folder, random.Random(seed))
+    world = World(folder, seed)
     try:
-        with patch.object(env, "time", lambda: world.wall_clock + loop.now):
+        with scaled_down(), patch.object(env, "time", lambda: world.wall_clock + loop.now):
             loop.run_until_complete(world.tell(story))
     except ExceptionGroup as group:
         raise _first(group) from None
@@ -62,8 +65,9 @@ async def until(condition, seconds=30):
 class World:
     """Everything in one run. Each put has a new key, so a key stands for its write."""
 
-    def __init__(self, folder, chance):
-        self.chance, self.wall_clock = chance, 1e9
+    def __init__(self, folder, seed):
+        self.chance, self.wall_clock = random.Random(seed), 1e9
+        self._burst_chance = random.Random(f"bursts {seed}")
         self._folders = (folder / str(number) for number in itertools.count())
         self._keys = (b"%d" % number for number in itertools.count())
         self.clusters, self.copies = [], []
@@ -104,10 +108,29 @@ class World:
     # --- clients ----------------------------------------------------------------------------------
 
     def put_directly(self, cluster, key=None):
+        self._write(cluster, pb.PutRequest(key=key or next(self._keys)))
+
+    def _write(self, cluster, request):
         with suppress(EtcdError):
-            cluster.write(request := pb.PutRequest(key=key or next(self._keys)))
+            cluster.write(request)
             if cluster is self.source:
-                self.acknowledged.setdefault(cluster, set()).add(request.key)
+                self.acknowledged.setdefault(cluster, set()).update(keys_put_by(request))
+
+    async def write_bursts(self):
+        """Write to the source faster than a mirror replays, at once or in waves."""
+        chance = self._burst_chance
+        for _ in range(chance.choice((2, 1, 0, 0))):
+            await asyncio.sleep(chance.choice((chance.uniform(0, 0.05), chance.uniform(0, 5))))
+            revisions, size = chance.choice(BURSTS)
+            per_wave = chance.choice((revisions, revisions // 12))
+            for number in range(1, revisions + 1):
+                request, keys = pb.TxnRequest(), chance.choice((1, 1, 3))
+                for _ in range(keys):
+                    put = request.success.add().request_put
+                    put.key, put.value = next(self._keys), chance.randbytes(size // keys)
+                self._write(self.source, request)
+                if number % per_wave == 0:
+                    await asyncio.sleep(0.025)
 
     async def put(self, copy):
         """Put a key through a copy, and return whether that was acknowledged."""
@@ -146,6 +169,7 @@ class World:
         for stranger in self.strangers:
             assert not EFFECTS & {*stranger.received}, "a request has reached another cluster"
         for copy in self.copies:
+            copy.memory.check()
             assert not {*EFFECTS, "KV/Range"} & {*copy.received}, (
                 "a request has come back to its copy"
             )

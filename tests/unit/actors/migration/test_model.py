@@ -16,6 +16,7 @@ from trouped.actors.mirror.promotion import SECOND_SUCCESSOR, TWIN
 from trouped.actors.source import client
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.migration.state import OVERTAKEN, has_ended
+from trouped.net.client.calls import Responses
 from trouped.policy.migration import fences
 from trouped.policy.migration.identity import Trust
 
@@ -83,6 +84,20 @@ def test_mutant_is_caught(tmp_path, monkeypatch, name):
     monkeypatch.setattr(mistakes, "MISTAKES", (mistake,))
     with pytest.raises(AssertionError, match=failure):
         bad_days(tmp_path, range(20))
+
+
+REVERTS = {
+    "limit_messages": "takes a response of",
+    "limit_unread": "reads on while it holds",
+}
+"""The methods of a watch that bound the mirror's memory, and the failure without each."""
+
+
+@pytest.mark.parametrize("method", REVERTS)
+def test_general_seed_finds_unbounded_memory(tmp_path, monkeypatch, method):
+    monkeypatch.setattr(Responses, method, lambda *_: None)
+    with pytest.raises(AssertionError, match=REVERTS[method]):
+        bad_days(tmp_path, range(25))
 
 
 def story(function):
@@ -270,7 +285,6 @@ async def test_compacted_revision_that_has_lost_a_deletion_is_not_replayed(world
     copy.kill_mirror()
     delete = {"request_delete_range": {"key": world.source.keys[0]}}
     world.source.write(pb.TxnRequest(success=[delete, {"request_put": {"key": b"new"}}]))
-    world.source.keys.append(b"new")  # the watch delivers only the put
     await mistakes.compact(world)
     copy.start()
     await until(lambda: has_ended(copy.state))
