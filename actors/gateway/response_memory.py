@@ -97,12 +97,15 @@ class ResponseMemory:
 
     @property
     def is_idle(self) -> bool:
-        """Whether `tick` has nothing to do."""
-        return self.backlog.is_idle and not (self._peak or self._held or self.lists or self.is_full)
+        """Whether nothing takes memory or waits for it, so that the next `tick` is not urgent.
+
+        A small peak stays published until memory is short, which may be forever.
+        """
+        return self.backlog.is_idle and not (self._held or self.lists or self.is_full)
 
     def tick(self, now: float) -> None:
         """Free memory if it is short, and resume what waits for it."""
-        if self.is_idle:
+        if self.is_idle and not self._peak:
             return
         if now >= self._resize_at:
             self._resize(now)

@@ -258,6 +258,34 @@ def test_a_dropped_response_returns_to_the_kernel_although_it_was_freed_late(
     assert returns == [True]
 
 
+def test_gateway_may_rest_once_a_response_has_been_read() -> None:
+    (memory,) = shared_memories(1, CAPACITY)
+    reader = Caller(memory)
+    reader.unsent = CAPACITY // 100
+    reader.reserve_capacity(reader.unsent)
+    memory.tick(monotonic())
+    assert not memory.is_idle
+
+    reader.unsent = 0
+    memory.tick(monotonic())
+
+    assert memory.is_idle
+
+
+def test_resting_gateway_gives_up_its_peak_when_another_needs_memory() -> None:
+    resting, busy = shared_memories(2, CAPACITY)
+    resting.hold("a list", CAPACITY // 20)
+    resting.hold("a list", 0)
+    busy.hold("a list", CAPACITY * 4 // 5)
+    assert resting.is_idle
+    assert busy.is_full
+
+    resting.tick(monotonic())
+
+    busy.measure()
+    assert not busy.is_full
+
+
 def test_each_gateway_with_output_counts_the_copies_that_it_needs() -> None:
     memories = shared_memories(4, CAPACITY)
 
