@@ -32,14 +32,18 @@ def _keep_free(size: int) -> None:
             _LIBC.malloc_trim(0)
 
 
-def use_one_arena() -> None:
-    """Make all threads allocate from the main heap, in this process and in its forks.
+def configure_heap() -> None:
+    """Give this process and its forks one heap, which keeps up to KEPT_AT_REST_BYTES free.
+
+    By default, glibc keeps twice the largest buffer, which is less than the copies of one large
+    value need. Updates of 0.9 MB then cause 2.6 times as many page faults.
 
     `malloc_trim` does not return the free top of any other arena, so each would keep several MiB.
     Call this before the first thread starts: an arena outlives its thread, and forks inherit it.
     """
     if hasattr(_LIBC, "malloc_trim"):
         _LIBC.mallopt(_M_ARENA_MAX, 1)
+    _keep_free(KEPT_AT_REST_BYTES)
 
 
 def return_to_kernel() -> None:

@@ -25,7 +25,7 @@ from typing import Any, Final, NoReturn
 
 import setproctitle
 
-from trouped.actors.runtime.free_memory import use_one_arena
+from trouped.actors.runtime.free_memory import configure_heap
 from trouped.supervisor.spawn.child import die_with, run_child
 
 ORDER_BYTES_MAX: Final = 1 << 20
@@ -38,7 +38,7 @@ def main() -> None:
     The command-line arguments are the descriptor of the socket to the supervisor, the supervisor's
     pid, the member's name, and the modules to preload.
     """
-    use_one_arena()
+    configure_heap()
     descriptor, root_pid, member_name, *modules = sys.argv[1:]
     serve(socket.socket(fileno=int(descriptor)), int(root_pid), member_name, modules)
 

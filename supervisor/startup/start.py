@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trouped.actors.runtime.free_memory import use_one_arena
+from trouped.actors.runtime.free_memory import configure_heap
 from trouped.api.auth.root_password import read_root_password
 from trouped.base.image import IN_CONTAINER
 from trouped.base.start_error import StartError
@@ -71,7 +71,7 @@ CLIENT_PURPOSES = ("client", "http", "metrics")
 
 def run(settings: FlagValues) -> int:
     """Run a member with the given settings until it stops, and return the exit code."""
-    use_one_arena()
+    configure_heap()
     try:
         config = configured(settings, os.environ)
     except ConfigError as error:

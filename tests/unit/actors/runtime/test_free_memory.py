@@ -12,14 +12,24 @@ from trouped.actors.runtime import free_memory
 
 THREADS = """
 import ctypes, threading
-from trouped.actors.runtime.free_memory import use_one_arena
+from trouped.actors.runtime.free_memory import configure_heap
 
-use_one_arena()
+configure_heap()
 barrier = threading.Barrier(9)
 for _ in range(8):
     threading.Thread(target=lambda: (bytearray(50_000), barrier.wait())).start()
 barrier.wait()
 ctypes.CDLL(None).malloc_stats()
+"""
+COPIES = """
+import resource
+from trouped.actors.runtime.free_memory import configure_heap
+
+configure_heap()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(20):
+    [b"v" * 900_000 for _ in range(4)]
+print((resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before) * resource.getpagesize())
 """
 
 
@@ -29,6 +39,14 @@ def test_later_threads_get_no_arenas_of_their_own() -> None:
     done = subprocess.run([sys.executable, "-c", THREADS], capture_output=True, check=True)
 
     assert done.stderr.count(b"Arena ") == 1
+
+
+@pytest.mark.e2e
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc is configured")
+def test_copies_of_large_values_reuse_their_pages() -> None:
+    done = subprocess.run([sys.executable, "-c", COPIES], capture_output=True, check=True)
+
+    assert int(done.stdout) < 2 * free_memory.KEPT_AT_REST_BYTES
 
 
 class FakeLibc:
