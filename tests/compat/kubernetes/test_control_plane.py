@@ -2,6 +2,8 @@
 
 The etcd is the one at $ETCD_3_7, or else the installed one. $BENCH_ALSO may name a further server,
 such as an earlier release. The test saves its table for `make bench-docs`.
+
+Bytes are counted at the disk of the temporary directory, so nothing else may use it.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import time
 from pathlib import Path
 
 from benchmarks.report import page, results, tables
-from benchmarks.servers import procfs
+from benchmarks.servers import background, procfs
 from benchmarks.servers.members import Server
 from tests.compat.kubernetes import workload
 from tests.compat.kubernetes.control_plane import MARKS, control_plane, retry
@@ -19,20 +21,27 @@ from tests.support import effort
 
 pytestmark = MARKS
 REST_SECONDS = 30  # one compaction interval
-TITLES = ("CPU for the load, s", "CPU at rest, % of a core", "memory at rest, MB")
+TITLES = (
+    "CPU for the load, s",
+    "written to disk for the load, MB",
+    "CPU at rest, % of a core",
+    "memory at rest, MB",
+)
 
 
 def measure(server: Server, folder: Path) -> list[float]:
     """Return the figures that TITLES names, for all three members together."""
     with control_plane(server, folder) as plane:
-        before = plane.cpu_seconds()
+        background.wait(plane.cpu_seconds)
+        before, written_before = plane.cpu_seconds(), procfs.written_bytes(folder)
         workload.run(plane)
         loaded = plane.cpu_seconds()
-        time.sleep(3)
-        settled = plane.cpu_seconds()
+        background.wait(plane.cpu_seconds)
+        settled, written = plane.cpu_seconds(), procfs.written_bytes(folder) - written_before
         time.sleep(REST_SECONDS)
         at_rest = 100 * (plane.cpu_seconds() - settled) / REST_SECONDS
-        return [loaded - before, at_rest, sum(map(procfs.pss_bytes, plane.member_pids())) / 1e6]
+        memory = sum(map(procfs.pss_bytes, plane.member_pids()))
+        return [loaded - before, written / 1e6, at_rest, memory / 1e6]
 
 
 def test_cost_beside_etcd(tmp_path: Path) -> None:
