@@ -36,6 +36,10 @@ _ROWS = (
     "FROM carray(?) wanted CROSS JOIN history h ON h.id = wanted.value WHERE h.version > 0"
 )
 _LATEST_ONE = "SELECT id, create_revision, version, lease FROM key WHERE key = ?"
+_LATEST_RANGE = (
+    "SELECT key, id, create_revision, version, lease FROM key "
+    "WHERE key >= ? {bound} AND version > 0 ORDER BY key"
+)
 _LATEST_MANY = (
     "SELECT k.key, k.id, k.create_revision, k.version, k.lease "
     "FROM carray(?) wanted CROSS JOIN key k ON k.key = wanted.value"
@@ -158,3 +162,10 @@ class Queries:
         # Sorted keys share B-tree pages with their neighbours while those are in the CPU cache.
         found = self.execute(_LATEST_MANY, (apsw.carray(tuple(sorted(keys))),)).fetchall()
         return {key: (row, create, version, lease) for key, row, create, version, lease in found}
+
+    def latest_in_range(self, key: bytes, end: bytes | None) -> tuple[dict[bytes, Latest], bool]:
+        """Implement `Store.latest_in_range`."""
+        statement = _LATEST_RANGE.format(bound="" if end is None else "AND key < ?")
+        found, has_more = fetch_page(self.execute(statement, bindings(key, end)))
+        page = {key: (row, create, version, lease) for key, row, create, version, lease in found}
+        return page, has_more

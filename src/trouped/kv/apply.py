@@ -8,7 +8,7 @@ member id and Raft term. The semantics follow etcd 3.5's applierV3backend.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from itertools import takewhile
 from typing import Final
 
 from google.protobuf.message import Message
@@ -37,7 +37,6 @@ from trouped.kv.range import add_kvs, range_bounds
 from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import (
     KV,
-    KV_KEY,
     KV_LEASE,
     KV_VALUE,
     SUB_BITS,
@@ -121,18 +120,17 @@ def delete_range(
     """Delete a key or a range, and fill in `response` except for its header."""
     writer.counts.deletes += 1
     key, prev_kv = request.key, request.prev_kv and not budget.is_over
-    found: Iterable[Sequence[KV]]
     if request.range_end:
-        found = pages(writer, key, range_bounds(request.range_end), values=prev_kv)
-    else:
-        kv = writer.get(key) if prev_kv else without_value(writer, key)
-        found = () if kv is None else ([kv],)
-    for page in found:
-        if prev_kv and budget.takes(page):
-            add_kvs(response.prev_kvs, page)
-        for kv in page:
-            writer.delete(kv[KV_KEY])
-        response.deleted += len(page)
+        end = range_bounds(request.range_end)
+        if prev_kv:
+            for page in takewhile(budget.takes, pages(writer, key, end, values=True)):
+                add_kvs(response.prev_kvs, page)
+        response.deleted = writer.delete_range(key, end)
+    elif kv := writer.get(key) if prev_kv else without_value(writer, key):
+        if prev_kv and budget.takes([kv]):
+            add_kvs(response.prev_kvs, [kv])
+        writer.delete(key)
+        response.deleted = 1
 
 
 def without_value(reads: Reads, key: bytes) -> KV | None:

@@ -269,6 +269,13 @@ class Store(Reads, AuthRows, Protocol):
         """Return the newest history row of each key that has one, including tombstones."""
         ...
 
+    def latest_in_range(self, key: bytes, end: bytes | None) -> tuple[dict[bytes, Latest], bool]:
+        """Return the newest rows of the first existing keys of [key, end), in key order.
+
+        The second result says whether more may follow.
+        """
+        ...
+
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Append rows to the history, and update the key table with `latest`.
 

@@ -4,7 +4,7 @@ A change is only appended to a list. The list is written at the end of the trans
 query looks up the previous versions of all its keys, and a few statements insert all its rows.
 
 Reads see the buffered changes without writing them, so txns share statements just as puts do. Only
-a read of a past revision, and some reads of a key range, write the buffer first. A request that
+a read of a past revision, and some uses of a key range, write the buffer first. A request that
 changes very many keys also writes it whenever it is full.
 
 Invariants:
@@ -133,6 +133,20 @@ class HistoryWriter:
         """Buffer the deletion of an existing key."""
         self.put(key, None, 0)
 
+    def delete_range(self, key: bytes, end: bytes | None) -> int:
+        """Buffer the deletion of all keys in [key, end), and return their number."""
+        if self._begin_range(key, end, 0):
+            self.sync()
+        deleted, has_more = 0, True
+        while has_more:
+            page, has_more = self._store.latest_in_range(key, end)
+            self._known |= page
+            for found in page:
+                self.put(found, None, 0)
+            deleted += len(page)
+            key = next(reversed(page), key) + b"\0"
+        return deleted
+
     # --- reads ------------------------------------------------------------------------------------
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
@@ -223,7 +237,7 @@ class HistoryWriter:
 
     def _link(self) -> None:
         """Turn the buffered changes into history rows, each linked to its key's previous row."""
-        changes, known = self._changes, self._known
+        changes, known, changed, history = self._changes, self._known, self._changed, self._history
         last_row, _, _, _ = changes[-1]
         if last_row > _ROW_MAX:
             raise RevisionOverflowError(f"revision {REVISION_MAX} is the last one")
@@ -243,10 +257,8 @@ class HistoryWriter:
                 version += 1
             else:
                 create_revision, version = row >> SUB_BITS, 1
-            known[key] = self._changed[key] = (row, create_revision, version, lease)
-            self._history.append(
-                HistoryRow(row, key, previous, create_revision, version, lease, value)
-            )
+            known[key] = changed[key] = (row, create_revision, version, lease)
+            history.append(HistoryRow(row, key, previous, create_revision, version, lease, value))
             hashed += (_HEAD.pack(row, create_revision, version, lease, len(key)), key, value)
         data = b"".join(hashed)
         self.hash = crc32(data, self.hash)

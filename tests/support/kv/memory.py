@@ -118,6 +118,11 @@ class MemoryStore:
         """Implement `Store.latest`."""
         return {key: self._data.latest[key] for key in keys if key in self._data.latest}
 
+    def latest_in_range(self, key: bytes, end: bytes | None) -> tuple[dict[bytes, Latest], bool]:
+        """Implement `Store.latest_in_range`, with pages of two keys."""
+        page = {found: self._data.latest[found] for found, *_ in self.scan(key, end, limit=2)}
+        return page, len(page) == 2
+
     # --- writes -----------------------------------------------------------------------------------
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:

@@ -9,6 +9,7 @@ from trouped.kv.apply import apply_delete_range, apply_put, without_value
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.pages import pages
 from trouped.kv.response_size import SizeBudget
+from trouped.kv.store import row_id
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
 
@@ -141,3 +142,12 @@ def test_two_txns_share_a_lookup_and_an_idle_flush_saves_only_the_progress(store
         "commit",
         "save_progress",
     ]
+
+
+def test_a_range_is_deleted_without_looking_its_keys_up_again(writer, store):
+    assert writer.delete_range(b"a", b"b") == 1
+
+    _, tombstone = writer.sync()
+
+    assert (tombstone.key, tombstone.previous_id, tombstone.version) == (b"a", row_id(2), 0)
+    assert store.calls == ["latest_in_range", "write"]
