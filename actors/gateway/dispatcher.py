@@ -136,7 +136,7 @@ class LocalDispatcher:
             self.reads,
             actor.later,
             self._read_then_end,
-            lambda: not status.is_leader and self._can_catch_up(CATCH_UP_SECONDS),
+            self._can_end_lag,
         )
         self.quota = SpaceQuota(
             status.quota_bytes,
@@ -298,6 +298,13 @@ class LocalDispatcher:
             return False
         self._read_then_end(self.catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
         return True
+
+    def _can_end_lag(self) -> bool:
+        """Whether a catch-up helps a local read. A leader lags only by what it has committed."""
+        status = self._status
+        if status.is_leader and status.applied_index >= status.committed_index:
+            return False
+        return self._can_catch_up(CATCH_UP_SECONDS)
 
     def _can_catch_up(self, seconds: float) -> bool:
         """Whether the member may be behind, and a linearizable read may succeed in `seconds`."""

@@ -47,6 +47,7 @@ from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node import retention
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
+from trouped.actors.raft_node.batching.bulk_delay import BulkDelay
 from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
 from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import PendingReads
@@ -187,6 +188,7 @@ class RaftNode(Actor):
             raft,
             recovered.wal,
             self._clients,
+            BulkDelay(raft.log, self._tick_length),
             partial(self.send, "applier"),
             partial(self.links.is_open, "applier"),
             wake_at,
@@ -439,7 +441,7 @@ class RaftNode(Actor):
     @handles(Leave)
     def leave(self, _: Leave) -> None:
         """Transfer leadership, and then stop. The archiver needs what commits meanwhile."""
-        self._apply_queue.awaited(self._raft.log.last_index)
+        self._apply_queue.awaited(self._raft.log.last_index, env.monotonic())
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})

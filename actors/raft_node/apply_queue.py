@@ -2,8 +2,9 @@
 
 Whenever the stream to the applier is opened, sending starts after the applier's applied index. A
 follower sends entries at most once per LAZY_SECONDS, unless one of its clients waits for them
-(actors/runtime/batching.py). A leader delays none, because its lessor answers for the leases of the
-whole cluster. Entries that have been evicted from memory are read back from disk.
+(actors/runtime/batching.py). A leader has no such wait, because its lessor answers for the leases
+of the whole cluster. On any member without clients, a bulk load of keys waits longer
+(batching/bulk_delay.py). Entries that have been evicted from memory are read back from disk.
 
 Invariants:
 
@@ -20,6 +21,7 @@ from typing import Final
 
 from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.peering.codec import columns
+from trouped.actors.raft_node.batching.bulk_delay import BulkDelay
 from trouped.actors.raft_node.batching.client_activity import ClientActivity
 from trouped.actors.raft_node.catch_up import STEP_BYTES
 from trouped.actors.runtime.batching import LAZY_SECONDS
@@ -46,6 +48,7 @@ class ApplyQueue:
         raft: Raft,
         wal: Wal,
         clients: ClientActivity,
+        bulk: BulkDelay,
         send: Callable[[object, int], bool],
         is_open: Callable[[], bool],
         wake_at: Callable[[float], None],
@@ -59,6 +62,7 @@ class ApplyQueue:
         self._wal = wal
         self._cursor: Cursor | None = None
         self._clients = clients
+        self._bulk = bulk
         self._send = send
         self._is_open = is_open
         self._wake_at = wake_at
@@ -83,8 +87,9 @@ class ApplyQueue:
         self.outstanding_bytes -= sum(self._sizes[:done])
         del self._last_indexes[:done], self._sizes[:done]
 
-    def awaited(self, index: int) -> None:
+    def awaited(self, index: int, now: float) -> None:
         """Record that a client of this member waits for the entries up to `index`."""
+        self._bulk.client_waits(now)
         if index > self.sent_index:
             self._first_awaited = min(self._first_awaited, index)
             self._last_awaited = max(self._last_awaited, index)
@@ -94,8 +99,8 @@ class ApplyQueue:
         entries, log = ready.entries, self._log
         if not entries:
             return
-        if self._raft.state is not LEADER and self._clients.awaits(entries):
-            self.awaited(log.last_index)
+        if self._clients.awaits(entries):
+            self.awaited(log.last_index, now)
         # A new leader's commit index, or one that commits a membership change, is synced first.
         if self.sent_index < log.committed and not (log.conf_indexes or ready.soft_state):
             self.send_due(min(log.committed, entries[0].index - 1), now)
@@ -103,14 +108,10 @@ class ApplyQueue:
     def send_due(self, last: int, now: float) -> None:
         """Send entries up to `last`, which are committed and durable, as flow control allows."""
         log = self._log
-        if (
-            self._raft.state is not LEADER
-            and last < self._first_awaited
-            and now < self._lazy_until
-            and not (log.conf_indexes or self._clients.has_subscribers())
-        ):
-            self._wake_at(self._lazy_until)
+        if last < self._first_awaited and (due := self._lazy_due_at(last, now)) > now:
+            self._wake_at(due)
             return
+        self._bulk.released(last, now)
         if not self._is_open():
             return
         self._lazy_until = now + LAZY_SECONDS
@@ -140,6 +141,16 @@ class ApplyQueue:
             self.outstanding_bytes += size
         if self._first_awaited <= sent_index:
             self._first_awaited = inf if self._last_awaited <= sent_index else sent_index
+
+    def _lazy_due_at(self, last: int, now: float) -> float:
+        """Return when to send entries for which no request of this member waits."""
+        if self._raft.state is not LEADER and now < self._lazy_until:
+            due = self._lazy_until
+        else:
+            due = self._bulk.due_at(self.sent_index, last, now)
+        if due > now and (self._log.conf_indexes or self._clients.has_subscribers()):
+            return now
+        return due
 
     def _read_back(self, first: int, last: int, max_size: int) -> tuple[Entry, ...]:
         """Like RaftLog.entries, for evicted entries. Damage ends the raft node, as in a replay."""

@@ -86,7 +86,7 @@ class ReadyProcessor:
         if again:
             self._role_changed(ready)
         if ready.read_states:
-            self._answer_reads(ready.read_states)
+            self._answer_reads(ready.read_states, now)
         if ready.must_sync:
             self._apply_queue.before_sync(ready, now)
             self._disk.sync()
@@ -123,12 +123,13 @@ class ReadyProcessor:
             self._sole_voter.deactivate()
         self._leadership.publish_role(ready.entries)
 
-    def _answer_reads(self, states: Sequence[ReadState]) -> None:
+    def _answer_reads(self, states: Sequence[ReadState], now: float) -> None:
         for state in states:
             waiting = self._reads.answered(state.context)
-            if not waiting:
+            if waiting:
+                self._apply_queue.awaited(state.index, now)
+            else:
                 self._leadership.confirm_lease(state.context)
-            self._apply_queue.awaited(state.index)
             for gateway, read_id in waiting.items():
                 self._actor.send(gateway, ReadStates(read_id, state.index))
                 self._actor.metrics[RaftMetric.READ_INDEXES] += 1

@@ -10,7 +10,7 @@ batches whatever arrives while it works or syncs. Beyond that:
 2. **Work for which no client waits is lazy.** It goes along with the next urgent message, or is
    done after LAZY_SECONDS. This applies to the followers that a quorum does not need
    (raft_node/batching/replication.py), and to applying entries on a member without clients
-   (raft_node/apply_queue.py).
+   (raft_node/apply_queue.py). A bulk load waits longer (raft_node/batching/bulk_delay.py).
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 A follower delays committed entries until one of its gateways subscribes to commits
 (watch/commit_subscription.py). The first local read after such a period would miss the client's own
 write, or be authorized by users and roles that have since changed. That read therefore waits for
-one ReadIndex. Later reads do not wait, for as long as the subscription lasts.
+one ReadIndex. Later reads do not wait, for as long as the subscription lasts. A leader delays only
+a bulk load, so its first read waits only if committed entries are unapplied.
 """
 
 from __future__ import annotations

@@ -18,8 +18,11 @@ ENTRY_BYTES_MAX: Final = 64 << 10
 
 def may_commit_early(data: bytes) -> bool:
     """Return whether an entry is small, and changes nothing but keys."""
-    if len(data) > ENTRY_BYTES_MAX:
-        return False
+    return len(data) <= ENTRY_BYTES_MAX and changes_only_keys(data)
+
+
+def changes_only_keys(data: bytes) -> bool:
+    """Return whether an entry is a batch that changes nothing but keys."""
     try:
         ops = decode_batch(data).ops
     except BatchDecodeError:

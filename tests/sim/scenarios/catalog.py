@@ -56,6 +56,7 @@ SCENARIOS = {
     ),
     "learner-first": Listing("early_commits:LearnerFirst", 3, ("early commit",)),
     "lost-read-index": Listing("early_commits:LostReadIndex", 2, allows_tiny=False),
+    "bulk-load": Listing("bulk_load:BulkLoad", 2, allows_tiny=False),
     "stale-tail": Listing("consensus:StaleTail", 4, ("append shortened",)),
     "lost-acknowledgements": Listing("consensus:LostAcknowledgements", 2),
     "echoes": Listing("consensus:Echoes", 2, ("late message delivered",)),

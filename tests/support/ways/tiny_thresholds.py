@@ -34,6 +34,7 @@ THRESHOLDS: Final = {
     "actors.gateway.watch.previous_pairs": "BYTES_MAX READ_BYTES_MAX",
     "actors.mirror.copier": "LEASES_AT_ONCE LEASES_PER_POLL EVENTS_AT_ONCE",
     "actors.raft_node.apply_queue": "APPLY_BYTES_MAX READ_BACK_ENTRIES_MAX",
+    "actors.raft_node.batching.bulk_delay": "BULK_BYTES_PER_SECOND",
     "actors.raft_node.catch_up": "STEP_BYTES",
     "actors.raft_node.core": "MSG_BYTES_MAX INFLIGHT_MAX",
     "actors.source.verification": "VALUE_BYTES_MAX",

@@ -5,11 +5,15 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
+import pytest
+
 from tests.support.actors.log import KeptLog
 from trouped.actors.messages import Apply, InstallSnapshot
 from trouped.actors.raft_node.apply_queue import APPLY_BYTES_MAX, APPLY_MESSAGES_MAX, ApplyQueue
+from trouped.actors.raft_node.batching.bulk_delay import BULK_BYTES_MAX, BulkDelay
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.runtime.batching import LAZY_SECONDS
+from trouped.kv.batch import Op, encode_batch
 from trouped.raft.config import StoredState
 from trouped.raft.roles import LEADER
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
@@ -48,7 +52,7 @@ def log_of(count: int, data: bytes = b"x") -> StoredState:
     return StoredState(entries=[Entry(1, index, data) for index in range(1, count + 1)])
 
 
-def queue_of(stored: StoredState) -> tuple[ApplyQueue, Applier]:
+def queue_of(stored: StoredState, heartbeat: float = 0.1) -> tuple[ApplyQueue, Applier]:
     """Return a follower's apply queue, whose stream is open at index 0."""
     applier: Any = Applier()
     node = make_core(
@@ -60,8 +64,9 @@ def queue_of(stored: StoredState) -> tuple[ApplyQueue, Applier]:
         reads_back=False,
         log=KeptLog(),
     )
+    bulk = BulkDelay(node.raft.log, heartbeat)
     queue = ApplyQueue(
-        node.raft, None, applier, applier.send, lambda: applier.open, applier.wake_ups.append
+        node.raft, None, applier, bulk, applier.send, lambda: applier.open, applier.wake_ups.append
     )
     queue.start(0)
     return queue, applier
@@ -178,7 +183,7 @@ def test_entries_up_to_an_awaited_index_go_at_once() -> None:
     for index in (1, 2):
         queue.send_due(index, 10.0)
 
-    queue.awaited(2)
+    queue.awaited(2, 10.0)
     queue.send_due(2, 10.0)
 
     assert applier.indexes() == [1, 2]
@@ -223,3 +228,99 @@ def test_a_leader_sends_entries_at_once() -> None:
         assert not applier.wake_ups
 
     assert applier.indexes() == [1, 2]
+
+
+# --- bulk loads -----------------------------------------------------------------------------------
+
+
+def batch_of(size: int, op: int = Op.TXN) -> bytes:
+    return encode_batch(7, 1, 1, bytes([op]), [bytes(size)])
+
+
+def load(queue: ApplyQueue, indexes: range, interval: float = 0.006) -> float:
+    """Commit one entry per interval, and return the time of the last."""
+    for index in indexes:
+        queue.send_due(index, 10.0 + index * interval)
+    return 10.0 + indexes[-1] * interval
+
+
+def loaded_leader(stored: StoredState) -> tuple[ApplyQueue, Applier, float]:
+    """Return a leader's queue that holds the entries 2 to 5, and the time."""
+    queue, applier = queue_of(stored)
+    queue._raft.state = LEADER
+    now = load(queue, range(1, 6))
+    assert applier.indexes() == [1]
+    return queue, applier, now
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+@pytest.mark.parametrize(
+    ("size", "heartbeat", "per_apply"),
+    [(16_000, 1.0, 17), (16_000, 0.05, 9), (BULK_BYTES_MAX // 5, 0.1, 5)],
+)
+def test_a_bulk_load_waits_up_to_a_time_and_a_size(is_leader, size, heartbeat, per_apply) -> None:
+    queue, applier = queue_of(log_of(40, batch_of(size)), heartbeat)
+    if is_leader:
+        queue._raft.state = LEADER
+
+    load(queue, range(1, 41))
+
+    assert {len(apply.datas) for apply in applier.sent[1:]} == {per_apply}
+
+
+@pytest.mark.parametrize("data", [batch_of(1000), batch_of(16_000, Op.LEASE_GRANT)])
+def test_a_leader_holds_neither_a_light_load_nor_other_requests(data) -> None:
+    queue, applier = queue_of(log_of(5, data))
+    queue._raft.state = LEADER
+
+    load(queue, range(1, 6))
+
+    assert len(applier.sent) == 5
+
+
+def test_a_bulk_load_is_applied_soon_after_its_last_entry() -> None:
+    queue, applier, now = loaded_leader(log_of(5, batch_of(16_000)))
+    assert applier.wake_ups[-1] == now + 2 * LAZY_SECONDS
+
+    queue.send_due(5, applier.wake_ups[-1])
+
+    assert applier.indexes() == [1, 2, 3, 4, 5]
+
+
+def test_another_kind_of_request_takes_the_bulk_load_along() -> None:
+    stored = log_of(5, batch_of(16_000))
+    stored.entries.append(Entry(1, 6, batch_of(10, Op.LEASE_REVOKE)))
+    queue, applier, now = loaded_leader(stored)
+
+    queue.send_due(6, now)
+
+    assert applier.indexes() == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_subscriber_ends_the_wait_of_a_bulk_load() -> None:
+    queue, applier, now = loaded_leader(log_of(5, batch_of(16_000)))
+
+    applier.subscribed = True
+    queue.send_due(5, now)
+
+    assert applier.indexes() == [1, 2, 3, 4, 5]
+
+
+def test_no_bulk_load_waits_for_a_second_after_a_client_has() -> None:
+    queue, applier, now = loaded_leader(log_of(200, batch_of(16_000)))
+
+    queue.awaited(5, now)
+    load(queue, range(5, 171))
+    assert len(applier.sent) == 1 + 166
+
+    load(queue, range(171, 201))
+    assert len(applier.sent[-1].datas) == 17
+
+
+def test_a_new_stream_gets_a_bulk_load_at_once() -> None:
+    queue, applier, now = loaded_leader(log_of(5, batch_of(16_000)))
+
+    queue.start(0)
+    queue.send_due(5, now)
+
+    assert applier.indexes() == [1, 1, 2, 3, 4, 5]
