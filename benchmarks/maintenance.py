@@ -3,7 +3,8 @@
 One member is filled with `--megabytes` of 10 KB values and restarted. Under a steady trickle of
 puts, it then saves a backup and brings a new member up to date. That member is stopped, misses
 200 MB of writes, and catches up again. Half of the keys are deleted, in runs spread over the file,
-and the store is compacted and defragmented. Last, the backup is restored.
+and the store is compacted and defragmented. Last, the backup is restored. Each catch-up first waits
+for the background work that earlier writes have caused.
 
 Runs of trouped and etcd alternate, and the table has their medians. The disk needs room for five
 times the data.
@@ -28,6 +29,7 @@ from benchmarks.clients.unary import call, compact, put, status
 from benchmarks.load.generator import GeneratorError, Options, load, running
 from benchmarks.load.latency import percentile, read_samples
 from benchmarks.report import page, results, tables
+from benchmarks.servers import background
 from benchmarks.servers.children import tied_to_parent
 from benchmarks.servers.clusters import Cluster, folder_for_servers, status_of
 from benchmarks.servers.members import Member, MemberError, Server, answers_reads
@@ -155,18 +157,25 @@ def maintain(
         work(*arguments)
         spans[step] = began, time.monotonic()
 
+    def timed_catch_up(step: str, learner: Member) -> None:
+        # The puts go on, so twice their usual share of a core does not count as background work.
+        background.wait(lambda: member.cpu_seconds() - 2 * puts_share * time.monotonic())
+        timed(step, catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+
+    cpu_before = member.cpu_seconds()
     timed("quiet", time.sleep, quiet)
+    puts_share = (member.cpu_seconds() - cpu_before) / quiet
     if "backup" in steps or "restore" in steps:
         etcdctl = tool(member.server, "etcdctl"), f"--endpoints={member.endpoint}"
         timed("backup", run, *etcdctl, "snapshot", "save", backup)
     if "catch_up" in steps or "rejoin" in steps:
         learner, learner_id = add_learner(member, member.folder / "learner")
         try:
-            timed("catch_up", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+            timed_catch_up("catch_up", learner)
             if "rejoin" in steps:
                 learner.stop()
                 fill(member, min(keys, MISSED_PUTS))
-                timed("rejoin", catch_up, learner, put(member.endpoint, timeout=WORK_SECONDS))
+                timed_catch_up("rejoin", learner)
         finally:
             learner.kill()
         request(member, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=learner_id))
@@ -210,6 +219,7 @@ def measure(
         found["empty_start_seconds"], _ = restart(member)
         fill(member, keys)
         found["filled_memory_mb"] = member.pss_bytes() / 1e6
+        background.wait(member.cpu_seconds)  # the restart would interrupt a rewrite
         found["start_seconds"], found["memory_mb"] = restart(member)
         found["database_mb"] = database_mb(member)
         found |= maintain_under_puts(member, keys, backup, quiet, steps)

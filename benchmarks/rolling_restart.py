@@ -17,6 +17,7 @@ from benchmarks import bench, maintenance
 from benchmarks.clients.unary import put
 from benchmarks.load.generator import running
 from benchmarks.report import tables
+from benchmarks.servers import background
 from benchmarks.servers.clusters import Cluster, clusters
 from benchmarks.servers.members import Member, answers_reads
 
@@ -35,6 +36,7 @@ def restart(cluster: Cluster, member: Member, missed_puts: int) -> list[str]:
     member.stop()
     leader = cluster.find_leader()
     maintenance.fill(leader, missed_puts)
+    background.wait(lambda: sum(node.cpu_seconds() for node in cluster.nodes if node is not member))
     with running(leader.endpoint, maintenance.TRICKLE) as puts:
         began = time.monotonic()
         maintenance.catch_up(member, put(leader.endpoint))

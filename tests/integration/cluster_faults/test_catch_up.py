@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from benchmarks.load.generator import Options, load, running
 from benchmarks.load.latency import percentile, read_samples
+from benchmarks.servers import background, procfs
 from tests.compat.differential.auth.calls import Player, Step
 from tests.support import effort
 from tests.support.cluster import Cluster
@@ -77,13 +78,16 @@ def catch_up(
 ) -> CatchUp:
     """Write while a follower is down, then measure its catch-up under a fixed-rate load.
 
-    The load runs for `before` seconds without the follower and for `during` seconds with it.
+    The load starts once the members are at rest. It runs for `before` seconds without the follower
+    and for `during` seconds with it.
     """
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     follower.kill()
     sizes = chain([puts], repeat(puts // 20))
     write_until_compacted(cluster, follower, lambda: fill(leader, next(sizes)))
+    others = cluster.others(follower)
+    background.wait(lambda: sum(procfs.cpu_seconds(member.process.pid) for member in others))
     goal = cluster.status(leader).raftIndex
     samples = folder / "samples"
     options = Options(
