@@ -26,6 +26,8 @@ BULK_BYTES_MAX: Final = 512 << 10
 """With BULK_SECONDS_MAX, this bounds the backlog for which a member's first client waits."""
 PAUSE_SECONDS: Final = 2 * LAZY_SECONDS
 """A gap this long ends a load. A follower outside the quorum gets entries every LAZY_SECONDS."""
+BACKOFF_SECONDS: Final = 10.0
+"""Nothing waits for this long after a client has met a backlog, so occasional clients seldom do."""
 
 
 class BulkDelay:
@@ -41,7 +43,8 @@ class BulkDelay:
 
     def client_waits(self, now: float) -> None:
         """Record a client of this member. Its next requests should find no backlog."""
-        self._has_clients_until = now + SUBSCRIPTION_SECONDS
+        seconds = BACKOFF_SECONDS if self._held_bytes else SUBSCRIPTION_SECONDS
+        self._has_clients_until = max(self._has_clients_until, now + seconds)
 
     def released(self, last: int, now: float) -> None:
         """Record that the entries up to `last` wait no longer."""

@@ -191,7 +191,7 @@ def test_entries_up_to_an_awaited_index_go_at_once() -> None:
 
 def test_batching_resumes_right_after_the_awaited_entry() -> None:
     queue, applier = queue_of(log_of(5))
-    queue.awaited(2)
+    queue.awaited(2, 10.0)
 
     for index in (2, 3):
         queue.send_due(index, 10.0)
@@ -306,14 +306,19 @@ def test_a_subscriber_ends_the_wait_of_a_bulk_load() -> None:
     assert applier.indexes() == [1, 2, 3, 4, 5]
 
 
-def test_no_bulk_load_waits_for_a_second_after_a_client_has() -> None:
-    queue, applier, now = loaded_leader(log_of(200, batch_of(16_000)))
+@pytest.mark.parametrize(("meets_backlog", "unheld"), [(False, 166), (True, 1666)])
+def test_no_bulk_load_waits_for_a_while_after_a_client_has(meets_backlog, unheld) -> None:
+    queue, applier, now = loaded_leader(log_of(2000, batch_of(4000)))
+    if meets_backlog:
+        queue.awaited(5, now)
+    queue.send_due(5, now if meets_backlog else applier.wake_ups[-1])
+    applier.sent.clear()
 
     queue.awaited(5, now)
-    load(queue, range(5, 171))
-    assert len(applier.sent) == 1 + 166
+    load(queue, range(6, 6 + unheld))
+    assert len(applier.sent) == unheld
 
-    load(queue, range(171, 201))
+    load(queue, range(6 + unheld, 6 + unheld + 17))
     assert len(applier.sent[-1].datas) == 17
 
 
