@@ -49,6 +49,10 @@ class FaultyDisks(Disk):
         volume.before_write(volume.inode(descriptor), offset, offset + sum(map(len, parts)))
         return super().pwrite(descriptor, parts, offset)
 
+    def allocate(self, descriptor, length):
+        size = self.size(descriptor)
+        self.pwrite(descriptor, [bytes(length - size)], size)
+
     def fdatasync(self, descriptor):
         self._await_disk()
         self.volume.sync(self.volume.inode(descriptor))
