@@ -180,24 +180,25 @@ def decode_header(frame: bytes) -> Header | None:
     return Header(*HEADER.unpack_from(frame))
 
 
-def decode_payloads(frame: bytes, count: int) -> list[bytes] | None:
+def decode_payloads(frame: bytes | memoryview, count: int) -> list[bytes] | None:
     """Split a frame into its payloads, or return None if their lengths do not match its size."""
     start = HEADER.size + count * _LENGTH_BYTES
     if start > len(frame):
         return None
     if count == 1:
-        return [frame[start:]] if frame[HEADER.size : start] == _length(frame, start) else None
+        is_whole = frame[HEADER.size : start] == _length(frame, start)
+        return [bytes(frame[start:])] if is_whole else None
     lengths = struct.unpack_from(f"<{count}I", frame, HEADER.size)
     if start + sum(lengths) != len(frame):
         return None
     payloads = []
     for length in lengths:
-        payloads.append(frame[start : start + length])
+        payloads.append(bytes(frame[start : start + length]))
         start += length
     return payloads
 
 
-def _length(frame: bytes, start: int) -> bytes:
+def _length(frame: bytes | memoryview, start: int) -> bytes:
     return (len(frame) - start).to_bytes(_LENGTH_BYTES, "little")
 
 

@@ -319,14 +319,14 @@ class Inbound:
             end = _LENGTH_BYTES + length
             if len(buffer) < end:
                 break
-            frame = bytes(buffer[_LENGTH_BYTES:end])
+            with memoryview(buffer)[_LENGTH_BYTES:end] as frame:  # only the payloads are copied
+                if not self._accept(frame, payloads, admits):
+                    return False
             del buffer[:end]
-            if not self._accept(frame, payloads, admits):
-                return False
         return True
 
     def _accept(
-        self, frame: bytes, payloads: list[bytes], admits: Callable[[int, int, int], bool]
+        self, frame: memoryview, payloads: list[bytes], admits: Callable[[int, int, int], bool]
     ) -> bool:
         magic, version, lane, count, cluster, sender, receiver, session, counter = (
             HEADER.unpack_from(frame)
