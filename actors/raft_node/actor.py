@@ -428,6 +428,7 @@ class RaftNode(Actor):
             fit_windows(self._node, self._peers.window_bytes)
         self._disk.retention.trim(0)
         self._disk.check_names()
+        self._disk.free_memory.tick(now)
         self._reject_log.flush(now)
 
     def on_stop(self) -> None:

@@ -24,6 +24,7 @@ from trouped.actors.raft_node.retention import URGENT_SEGMENTS, Retention
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.disk_reserve import LogSpace
+from trouped.actors.runtime.free_memory import FreeMemory
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG
 from trouped.actors.shared.egress import Egress
 from trouped.actors.shared.raft_state import RaftStateWriter
@@ -72,6 +73,8 @@ class DurableLog:
         self._written_count = self._written_bytes = 0
         self._preparer = env.executor("log-prepare")
         self._preparing: Future[None] | None = None
+        self.free_memory = FreeMemory()
+        """Lets new entries reuse the memory of evicted ones."""
         self.sync_ns = 0
         """How long the last sync took."""
         self.synced_at_ns = 0
@@ -110,6 +113,7 @@ class DurableLog:
         # Evicting an eighth at once spares most writes this work.
         log.evict(log.before_tail(MEMORY_BYTES_MAX * 7 // 8, self.wal.hard_state.commit))
         self.wal.unindex(log.evicted_index)
+        self.free_memory.use()
 
     def sync(self) -> None:
         """Make everything that was written durable."""

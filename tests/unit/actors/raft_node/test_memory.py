@@ -6,6 +6,7 @@ from tests.support.actors.raft_node_cluster import CONFIG, Bench, Node
 from trouped.actors.messages import AppliedTo, Apply, Durable, Propose, SendSnapshot, SnapshotStatus
 from trouped.actors.raft_node import apply_queue, log, recovery
 from trouped.actors.raft_node.batching import proposals
+from trouped.actors.runtime import free_memory
 from trouped.raft.evicted import memory_size
 from trouped.raft.leader import WAITING_READS_MAX
 from trouped.raft.messages import MsgReadIndex
@@ -201,3 +202,17 @@ def test_entries_after_a_snapshot_in_flight_stay_on_a_disk_that_has_room(
         assert feed(leader, have=index) == values(60)
     else:
         assert leader.log.compacted_index > index + 50
+
+
+def test_memory_of_evicted_entries_is_kept_until_the_writes_end(bench, monkeypatch):
+    kept = []
+    monkeypatch.setattr(free_memory, "_keep_free", kept.append)
+    monkeypatch.setattr(free_memory, "PERIOD_SECONDS", 0.0)
+    leader = bench.elect()
+
+    write(bench, leader, 12)
+    assert set(kept) == {free_memory.KEPT_IN_USE_BYTES}
+    for _ in range(40):
+        bench.tick(leader)
+
+    assert kept[-1] == free_memory.KEPT_AT_REST_BYTES
