@@ -6,15 +6,17 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from trouped.actors.metrics.layout import bucket_counts
 from trouped.net.grpc.call import Method
 from trouped.net.grpc.rpcs import RPCS
 from trouped.observe.explain_calls import TimedCall
-from trouped.transport.shm.latency import call_counts
+from trouped.transport.shm.latency import BUCKETS, call_counts
 from trouped.transport.shm.table import Cell, SharedTable
 
 TIMES_MAX: Final = 20_000
 """How many calls of one RPC can be timed between two ticks."""
 _READS: Final = ("KV/Range", "KV/RangeStream")
+_BOUNDS_SECONDS: Final = [(1 << bits) / 1e9 for bits in range(BUCKETS)]
 
 
 class ClientCalls:
@@ -55,8 +57,9 @@ class ClientCalls:
                 totals[Cell.RESPONSES] += method.sent
                 totals[Cell.READS] += method.received if rpc.name in _READS else 0
             if method.times:
-                for seconds, _, _ in method.times:
-                    self._buckets[int(seconds * 1e9).bit_length()] += 1
+                durations, _, _ = zip(*method.times, strict=True)
+                for bucket, count in bucket_counts(_BOUNDS_SECONDS, durations):
+                    self._buckets[bucket] += count
                 took, began, read_at = (round(seconds * 1e9) for seconds in max(method.times))
                 writes = bool(rpc.writes) and not (rpc.reads and read_at)
                 slowest.append(TimedCall(rpc.method, writes, began, took, read_at))

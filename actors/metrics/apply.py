@@ -6,6 +6,7 @@ timed, and each request is counted with an equal share. The histograms are updat
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
@@ -67,20 +68,28 @@ class ApplyTimes:
 
     def count(self) -> None:
         """Add the collected times to the histograms in shared memory."""
-        for ops, refused, executed_ns, committed_ns in self.transactions:
-            self._commits.observe(committed_ns)
-            self._count_requests(ops.translate(EXPIRY), refused.translate(EXPIRY), executed_ns)
+        if not self.transactions:
+            return
+        *_, commits_ns = zip(*self.transactions, strict=True)
+        self._commits.observe_all(commits_ns)
+        alike: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
+        for ops, refused, executed_ns, _ in self.transactions:
+            alike[ops, refused].append(executed_ns)
+        for (ops, refused), times_ns in alike.items():
+            self._count_requests(ops.translate(EXPIRY), refused.translate(EXPIRY), times_ns)
         self.transactions = []
 
-    def _count_requests(self, ops: bytes, refused: bytes, executed_ns: int) -> None:
+    def _count_requests(self, ops: bytes, refused: bytes, times_ns: list[int]) -> None:
+        """Count transactions that had the same requests and failures, given the time of each."""
+        divisor = max(1, len(ops)) * 1e9
+        shares = [executed_ns / divisor for executed_ns in times_ns]
         for op in set(ops):
             if op not in NAMES:
                 continue
-            share_seconds = executed_ns / len(ops) / 1e9
             failed = refused.count(op)
-            self._timings.observe(2 * op, share_seconds, ops.count(op) - failed)
+            self._timings.observe_all(2 * op, shares, ops.count(op) - failed)
             if failed:
-                self._timings.observe(2 * op + 1, share_seconds, failed)
+                self._timings.observe_all(2 * op + 1, shares, failed)
 
 
 def apply_family(shm: SharedTable) -> Metric:

@@ -10,8 +10,8 @@ stay readable. Counters are reset when the member restarts, not when an actor do
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from itertools import accumulate
 from math import inf
@@ -257,6 +257,16 @@ BUCKET_SECONDS: Final = tuple(0.001 * 2**power for power in range(14))
 _BUCKET_NS: Final = tuple(int(bound * 1e9) for bound in BUCKET_SECONDS)
 
 
+def bucket_counts(bounds: Sequence[float], values: Sequence[float]) -> Iterator[tuple[int, int]]:
+    """Yield (bucket, count) for the buckets that hold values, without a step for each value."""
+    ordered, start = sorted(values), 0
+    while start < len(ordered):
+        bucket = bisect_left(bounds, ordered[start])
+        end = bisect_right(ordered, bounds[bucket]) if bucket < len(bounds) else len(ordered)
+        yield bucket, end - start
+        start = end
+
+
 class Histogram:
     """A disk latency histogram in shared memory: 15 buckets (the last is +Inf), then the sum."""
 
@@ -271,8 +281,8 @@ class Histogram:
 
     def observe_all(self, durations_ns: Sequence[int]) -> None:
         """Count many durations."""
-        for nanoseconds in durations_ns:
-            self._slots[bisect_left(_BUCKET_NS, nanoseconds)] += 1
+        for bucket, count in bucket_counts(_BUCKET_NS, durations_ns):
+            self._slots[bucket] += count
         self._slots[15] += sum(durations_ns)
 
     def read(self) -> tuple[list[int], float]:
@@ -336,6 +346,14 @@ class Timings:
         if slot:
             self._shm_slots[slot + 1 + bisect_left(self.bounds, seconds)] += count
             self._shm_slots[slot + SLOT_WORDS - 1] += int(seconds * 1e9) * count
+
+    def observe_all(self, key: int, seconds: Sequence[float], count: int) -> None:
+        """Add `count` observations of each duration to the histogram with this key."""
+        slot = self._first_slots.get(key) or self._find(key)
+        if slot:
+            for bucket, durations in bucket_counts(self.bounds, seconds):
+                self._shm_slots[slot + 1 + bucket] += durations * count
+            self._shm_slots[slot + SLOT_WORDS - 1] += round(sum(seconds) * 1e9) * count
 
     def _find(self, key: int) -> int:
         for slot in self._slots:

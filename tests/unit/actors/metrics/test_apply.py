@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.apply import ApplyTimes, apply_family
-from trouped.actors.metrics.layout import ApplierMetric, Histogram
+from trouped.actors.metrics.layout import ApplierMetric, Histogram, RaftMetric
 from trouped.kv.batch import Op
 
 
@@ -43,3 +43,16 @@ def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_pat
         ("LeaseRevoke", "false", "count"): 1,
         ("LeaseRevoke", "false", "sum"): 0.001,
     }
+
+
+def test_many_durations_fall_into_the_same_buckets_as_single_ones(tmp_path: Path) -> None:
+    shm = make_shm(tmp_path)
+    together = Histogram(shm, "raft-node", RaftMetric.FSYNC)
+    singly = Histogram(shm, "raft-node", RaftMetric.WAL_WRITE)
+    durations_ns = [10**12, 1_000_001, 0, 1_000_000, 2_000_000, 10**11, 7, 64_000_001]
+
+    together.observe_all(durations_ns)
+    for duration_ns in durations_ns:
+        singly.observe(duration_ns)
+
+    assert together.read() == singly.read()
