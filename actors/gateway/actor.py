@@ -260,7 +260,7 @@ class Gateway(LoopActor):
         if self._status.is_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
-        rows = [HistoryRow._make(fields) for fields in message.rows]
+        rows = list(map(HistoryRow._make, message.rows))
         serving.hub.announce(message.revision, rows, message.auth)
         if serving.subscription.v2 is not None:
             serving.subscription.v2.poll()

@@ -58,13 +58,15 @@ class ReadyProcessor:
         self._leadership = leadership
         self._sole_voter = sole_voter
         self._shared = RaftStateWriter(actor.shm)
+        self._early_index = self._shared.early_index
         self._unwritten: HardState | None = None  # a new commit index waits for the next record
 
     def process(self, now: float) -> bool:
         """Process the core's next Ready. Return whether that may have caused more work."""
         ready, log = self._node.ready(), self._log
-        if self._raft.lead:
-            self._shared.early_index = self._raft.early_index  # before any follower learns it
+        if self._raft.early_index != self._early_index and self._raft.lead:
+            # before any follower learns it
+            self._shared.early_index = self._early_index = self._raft.early_index
         if ready.hard_state is not None:
             self._unwritten = ready.hard_state
             self._shared.committed_index = log.committed

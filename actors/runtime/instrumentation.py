@@ -53,6 +53,9 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in (WIRE | _RAFT_CLASSES)
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
 IN_PROGRESS_MAX: Final = 20
+# An enum's members are slow to look up, and every message or batch needs these.
+_TAG, _SINCE_NS, _OPERATIONS, _BATCHES = Cell.TAG, Cell.SINCE_NS, Cell.OPERATIONS, Cell.BATCHES
+_WAIT_NS, _WORK_NS, _FLUSH_NS = Latency.WAIT_NS, Latency.WORK_NS, Latency.FLUSH_NS
 _FLUSH: Final = Flush()
 _APPLIED: Final = codec.tags[messages.Applied]
 _PEER_RECEIVED: Final = codec.tags[messages.PeerReceived]
@@ -98,8 +101,11 @@ class Observer:
         self._links = links
         self._handlers = handlers
         self._cells = shm.slots[shm.block(name) :]
-        self._cells[Cell.OPERATIONS] = 0
+        self._cells[_OPERATIONS] = 0
         self._totals = shm.slots[shm.latency(name) :]
+        self._waits = self._totals[Latency.WAIT :]
+        self._works = self._totals[Latency.WORK :]
+        self._flushes = self._totals[Latency.FLUSH :]
         self._shm = shm
         self._position = own = shm.position(name)
         self._transport = shm.position("transport") if "transport" in shm.names else own
@@ -117,10 +123,12 @@ class Observer:
             return
         message, tag, sent_ns = accepted
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
-        cells[Cell.TAG] = tag
+        cells[_SINCE_NS] = began = env.monotonic_ns()
+        cells[_TAG] = tag
         record = self._recorder.add(Kind.IN, frame, began)
-        self._add(Latency.WAIT, Latency.WAIT_NS, max(0, began - sent_ns))
+        wait = max(0, began - sent_ns)
+        self._waits[wait.bit_length()] += 1
+        self._totals[_WAIT_NS] += wait
         self._batch.append((frame[1], message))
         if self.taps.open:
             sender, _, items, _, sequence, size = self._links.inspect(frame)
@@ -128,10 +136,16 @@ class Observer:
         if self.fault is not None:
             self.fault(tag, self._shm.names[frame[1]], message)
         self._handlers[tag](message)
+        self._handled(record, began)
+
+    def _handled(self, record: int, began: int) -> None:
+        """Record the end of a message's handler."""
         ended = env.monotonic_ns()
+        work = ended - began
         self._recorder.finish(record, ended)
-        self._add(Latency.WORK, Latency.WORK_NS, ended - began)
-        cells[Cell.TAG] = 0
+        self._works[work.bit_length()] += 1
+        self._totals[_WORK_NS] += work
+        self._cells[_TAG] = 0
 
     def peer_received(
         self,
@@ -142,8 +156,8 @@ class Observer:
     ) -> None:
         """Call the handler of a Raft message that was read from a direct connection to a peer."""
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
-        cells[Cell.TAG] = _PEER_RECEIVED
+        cells[_SINCE_NS] = began = env.monotonic_ns()
+        cells[_TAG] = _PEER_RECEIVED
         record = self._recorder.add(Kind.IN, self._raft_header(sender, message, payload), began)
         self._batch.append((sender, message))
         if self.taps.open:
@@ -151,10 +165,7 @@ class Observer:
         if self.fault is not None:
             self.fault(_PEER_RECEIVED, f"{sender:x}", message)
         handler(sender, message, payload)
-        ended = env.monotonic_ns()
-        self._recorder.finish(record, ended)
-        self._add(Latency.WORK, Latency.WORK_NS, ended - began)
-        cells[Cell.TAG] = 0
+        self._handled(record, began)
 
     def peer_sent(self, message: PeerMessage, payload: bytes, now_ns: int) -> None:
         """Record a Raft message that was sent on a direct connection."""
@@ -179,7 +190,7 @@ class Observer:
 
         Any thread may call this.
         """
-        tag, batch = self._cells[Cell.TAG], self._batch[-IN_PROGRESS_MAX:]
+        tag, batch = self._cells[_TAG], self._batch[-IN_PROGRESS_MAX:]
         if tag in (TICK_TAG, LOCAL_TAG, SUSPENSION_TAG):
             return []
         chosen = batch if tag in (0, FLUSH_TAG) else batch[-1:]
@@ -193,8 +204,8 @@ class Observer:
     def handle_local(self, handler: Callable[[Any], None], message: Any, tag: int) -> None:
         """Handle a message that did not come from another actor, such as a Tick."""
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
-        cells[Cell.TAG] = tag
+        cells[_SINCE_NS] = began = env.monotonic_ns()
+        cells[_TAG] = tag
         if self.fault is not None:
             self.fault(tag)
         handler(message)
@@ -203,39 +214,34 @@ class Observer:
         if work >= NOTED_NS:
             self.note(tag, began, work)
         cells[Cell.LOCAL] += 1
-        cells[Cell.TAG] = 0
+        cells[_TAG] = 0
 
     def handle_flush(self, handler: Callable[[Flush], None]) -> None:
         """End a batch by calling the handler of Flush."""
         cells = self._cells
-        cells[Cell.SINCE_NS] = began = env.monotonic_ns()
-        cells[Cell.TAG] = FLUSH_TAG
+        cells[_SINCE_NS] = began = env.monotonic_ns()
+        cells[_TAG] = FLUSH_TAG
         if self.fault is not None:
             self.fault(FLUSH_TAG)
         handler(_FLUSH)
         self.flushed(began)
-        cells[Cell.TAG] = 0
+        cells[_TAG] = 0
 
     def flushed(self, began: int) -> None:
         """Record the end of a Flush that started at `began` (CLOCK_MONOTONIC in ns)."""
         ended = env.monotonic_ns()
-        cells = self._cells
-        cells[Cell.BATCHES] += 1
+        cells, work = self._cells, ended - began
+        cells[_BATCHES] += 1
+        self._totals[_FLUSH_NS] += work
         if self.taps.open:
             self.taps.flushed(ended)
         if self._batch:
             self._batch = []
-            self._add(Latency.FLUSH, Latency.FLUSH_NS, ended - began)
-            self.note(FLUSH_TAG, began, ended - began)
-        else:
-            self._totals[Latency.FLUSH_NS] += ended - began
-            if ended - began >= NOTED_NS:
-                self.note(FLUSH_TAG, began, ended - began)
-        cells[Cell.OPERATIONS] = 0
-
-    def _add(self, histogram: Latency, total: Latency, duration_ns: int) -> None:
-        self._totals[histogram + duration_ns.bit_length()] += 1
-        self._totals[total] += duration_ns
+            self._flushes[work.bit_length()] += 1
+            self.note(FLUSH_TAG, began, work)
+        elif work >= NOTED_NS:
+            self.note(FLUSH_TAG, began, work)
+        cells[_OPERATIONS] = 0
 
     def found(self, correlation: int, items: int) -> None:
         """Record in the flight recorder that a gateway read `items` results from the database.
@@ -248,6 +254,6 @@ class Observer:
 
     def note(self, tag: int, began: int, work: int) -> None:
         """Record work that no incoming message triggered, such as a sync."""
-        own = self._position
-        header = event_header(tag, own, own, operations=self._cells[Cell.OPERATIONS])
+        own, operations = self._position, self._cells[_OPERATIONS]
+        header = HEADER.pack(tag, own, own, 0, 0, 0, operations, 0, 0)
         self._recorder.add(Kind.LOCAL, header, began, began + work)

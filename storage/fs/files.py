@@ -41,11 +41,11 @@ class Files(Protocol):
         """Close a descriptor."""
         ...
 
-    def exists(self, path: Path) -> bool:
+    def exists(self, path: Path | str) -> bool:
         """Return whether a path exists. This is cheap enough for every sync."""
         ...
 
-    def inode(self, file: Path | int) -> int | None:
+    def inode(self, file: Path | str | int) -> int | None:
         """Return the inode number of a path or a descriptor; None if the path does not exist."""
         ...
 
@@ -128,11 +128,11 @@ class OsFiles:
         """Implement `Files.close`."""
         os.close(descriptor)
 
-    def exists(self, path: Path) -> bool:
+    def exists(self, path: Path | str) -> bool:
         """Implement `Files.exists`."""
         return os.access(path, os.F_OK)
 
-    def inode(self, file: Path | int) -> int | None:
+    def inode(self, file: Path | str | int) -> int | None:
         """Implement `Files.inode`."""
         try:
             return os.stat(file).st_ino

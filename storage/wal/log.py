@@ -108,6 +108,8 @@ class Wal:
         self._next = following
         self._directory = segments[-1].path.parent
         self._inode = files.inode(self._directory)
+        self._directory_name, self._end_name = str(self._directory), str(segments[-1].path)
+        """Paths that every sync checks, as strings, which need no conversion."""
         self.retained = RetainedSegments(
             self._directory, files, segment_bytes, following, segments[0].number
         )
@@ -449,9 +451,9 @@ class Wal:
 
     def check_end_name(self) -> None:
         """Raise DeletedError unless the last segment and its directory are still in place."""
-        path = self._segments[-1].path
-        if not self.files.exists(path) or self.files.inode(self._directory) != self._inode:
-            raise DeletedError(path)
+        files = self.files
+        if not files.exists(self._end_name) or files.inode(self._directory_name) != self._inode:
+            raise DeletedError(self._segments[-1].path)
 
     def check_name(self, turn: int) -> None:
         """Raise DeletedError if a segment that a restart needs is not in place. They take turns."""
@@ -565,7 +567,7 @@ class Wal:
         self._segments.append(Segment(number, final, descriptor, next_index))
         self._descriptor, self._seed, self._previous = descriptor, seed, crc
         self._offset = self._start = written
-        self._filled = filled
+        self._filled, self._end_name = filled, str(final)
         self._sequence += 1
 
     def _write_error(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:

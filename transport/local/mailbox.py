@@ -25,7 +25,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import zmq
 from pykka._envelope import Envelope
@@ -158,14 +158,15 @@ class Mailbox:
     def read(self) -> None:
         """Deliver the frames that are waiting. All are read first, so that `peek` can show them."""
         frames = self._frames
+        socket: Any = self._links.socket
         try:
-            frames.append(self._links.socket.recv(zmq.NOBLOCK))
+            frames.append(socket.recv(zmq.NOBLOCK))
             # Asking is much cheaper than catching zmq.Again.
-            while cast(int, self._links.socket.get(zmq.EVENTS)) & _READABLE:
+            while socket.get(zmq.EVENTS) & _READABLE:
                 if len(frames) == BATCH_MAX:
                     self._continue_later(self._socket)
                     break
-                frames.append(self._links.socket.recv(zmq.NOBLOCK))
+                frames.append(socket.recv(zmq.NOBLOCK))
         except zmq.Again:
             pass  # the descriptor also signals events other than a frame, such as a new connection
         while frames:

@@ -288,8 +288,9 @@ class Links:
             out.stream,
         )
         frame = header + data
+        unhandled = sequence - counters[Edge.HANDLED]
         try:
-            if out.bytes_end - counters[Edge.HANDLED_BYTES] >= UNHANDLED_BYTES_MAX:
+            if unhandled and out.bytes_end - counters[Edge.HANDLED_BYTES] >= UNHANDLED_BYTES_MAX:
                 raise zmq.Again  # like a queue that is full of messages
             if self.faults is None:
                 out.transmit(frame)
@@ -302,7 +303,7 @@ class Links:
             return False
         out.bytes_end += len(frame)
         self.recorder.add(Kind.OUT, header, now)
-        if sequence - counters[Edge.HANDLED] < BACKLOG_RECORDS:
+        if unhandled < BACKLOG_RECORDS:
             offset = sequence % BACKLOG_RECORDS * BACKLOG_RECORD_BYTES
             SENT.pack_into(out.backlog, offset, sequence, now, tag, items, size)
         counters[Edge.SENT] = sent

@@ -213,8 +213,12 @@ class Proposals:
             turn, cost = queue.take(min(room - charged, (count_max - len(taken)) * REQUEST_COST))
             taken += turn
             charged += cost if len(turn) > 1 else min(cost, charge_max)
-            is_full = len(taken) == count_max or size_before - queue.size >= BATCH_BYTES_MAX
-            if is_full or not queue.cost or charged + min(queue.next_cost, charge_max) > room:
+            if (
+                not queue.cost
+                or len(taken) == count_max
+                or size_before - queue.size >= BATCH_BYTES_MAX
+                or charged + min(queue.next_cost, charge_max) > room
+            ):
                 return taken, charged
 
     def _propose_batch(self, now: float) -> None:

@@ -76,9 +76,12 @@ class Proposals:
         """Submit the proposals."""
         raft, batches, self.has_work = self._raft, self._batches, False
         while batches:
-            if (self._log.size_bytes > MEMORY_BYTES_MAX and self._is_full()) or not self._propose(
-                MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))
-            ):
+            if self._log.size_bytes > MEMORY_BYTES_MAX and self._is_full():
+                self._keep_waiting()
+                break
+            if raft.state is LEADER and not self.copies.admit(batches[0]):
+                self._has_dropped_copy = True
+            elif not self._step(MsgProp(NONE, raft.id, 0, (Entry(0, 0, batches[0]),))):
                 self._keep_waiting()
                 break
             self._waiting_bytes -= len(batches.popleft())
@@ -111,6 +114,9 @@ class Proposals:
                 return True
             if len(entries) < len(proposal.entries):
                 proposal = MsgProp(NONE, proposal.from_, 0, tuple(entries))
+        return self._step(proposal)
+
+    def _step(self, proposal: MsgProp) -> bool:
         try:
             self._node.step(proposal)
         except ProposalDroppedError:

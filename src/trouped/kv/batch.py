@@ -124,7 +124,7 @@ def encode_batch(
         else:
             positions = {caller: position for position, caller in enumerate(dict.fromkeys(callers))}
             fields += (list(positions), [positions[caller] for caller in callers])
-    data: bytes = msgpack.packb(fields)
+    data: bytes = msgpack.Packer().pack(fields)
     return data
 
 

@@ -74,11 +74,11 @@ class SimFiles:
         """See Files."""
         del self._open[descriptor]
 
-    def exists(self, path: Path) -> bool:
+    def exists(self, path: Path | str) -> bool:
         """See Files."""
         return str(path) in self._live.things
 
-    def inode(self, file: Path | int) -> int | None:
+    def inode(self, file: Path | str | int) -> int | None:
         """See Files."""
         if isinstance(file, int):
             return id(self._open[file])
