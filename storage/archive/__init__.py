@@ -17,5 +17,5 @@ It can be restored from the first of its snapshots onwards.
 
 - Writing: journal.py, changes.py, end.py, dating.py, writer.py, snapshot_program.py, retention.py.
 - Reading: catalog.py, timeline.py, rebuild.py, review.py and verify.py.
-- Formats: segment.py, snapshots.py, periods.py, claims.py and set_aside.py.
+- Formats: segment.py, snapshots.py, periods.py, claims.py, set_aside.py and encryption.py.
 """

@@ -17,3 +17,11 @@ class NameTakenError(ArchiveError):
 
 class UnreadableError(ArchiveError):
     """One object cannot be read, although others can."""
+
+
+class BadKeyError(ArchiveError):
+    """A recipient or an identity, or the file that holds it, is invalid."""
+
+
+class WrongIdentityError(ArchiveError):
+    """Encrypted data cannot be read, because none of its private keys was given."""

@@ -9,6 +9,7 @@ are derived from others.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from trouped.base.settings import SETTINGS
 from trouped.net.go_syntax import SECOND
@@ -19,6 +20,8 @@ from trouped.supervisor.config.defaults import complete
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.flags import FLAGS, default_value, field_value
 from trouped.supervisor.config.validation import validate
+
+_RECIPIENT_FLAGS: Final = ("backup-recipient", "backup-recipients-file")
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
@@ -43,6 +46,10 @@ def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
             settings.warnings.append((warning, {}))
     config = _raw_config(settings)
     validate(config)
+    if settings.explicit.intersection(_RECIPIENT_FLAGS):
+        from trouped.supervisor.config.recipients import with_recipients  # it is optional
+
+        config = with_recipients(config)
     return complete(config)
 
 

@@ -21,6 +21,7 @@ URL_FLAGS: Final = frozenset({"backup-url", "follow"})
 """Flags whose URL is refused if it has credentials. Those may be in its query, or contain "/"."""
 # Patterns are compiled at first use: most processes never need them.
 _URL_CREDENTIALS: Final = r"(?<=://)[^/\s]+@"
+_PRIVATE_KEY: Final = r"(?i)AGE-SECRET-KEY-[\w-]*"
 _BYTES_LITERAL: Final = r"""\bb('(?:[^'\\\n]|\\.)*'?|"(?:[^"\\\n]|\\.)*"?)"""
 _NAMED_ESCAPES: Final = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\v": r"\v"}
 
@@ -28,6 +29,16 @@ _NAMED_ESCAPES: Final = {"\a": r"\a", "\b": r"\b", "\f": r"\f", "\v": r"\v"}
 def redact_urls(text: str) -> str:
     """Hide the `user:password@` part of every URL in a text."""
     return re.sub(_URL_CREDENTIALS, f"{HIDDEN}@", text) if "@" in text else text
+
+
+def has_private_key(text: str) -> bool:
+    """Whether a text contains a private key of age."""
+    return "AGE-SECRET-KEY-" in text.upper()
+
+
+def redact_keys(text: str) -> str:
+    """Hide every private key of age in a text."""
+    return re.sub(_PRIVATE_KEY, HIDDEN, text) if has_private_key(text) else text
 
 
 def redact_bytes(text: str) -> str:
@@ -46,7 +57,7 @@ def redact_flag(name: str, value: str) -> str:
         return HIDDEN
     if name in USER_FLAGS and ":" in value:
         return f"{value.partition(':')[0]}:{HIDDEN}"
-    return redact_urls(value)
+    return redact_keys(redact_urls(value))
 
 
 def redact_arguments(arguments: Sequence[str]) -> list[str]:
@@ -66,7 +77,7 @@ def redact_arguments(arguments: Sequence[str]) -> list[str]:
         elif flag.startswith("-") and equals:
             shown.append(f"{flag}={redact_flag(flag.lstrip('-'), value)}")
         else:
-            shown.append(redact_urls(argument))
+            shown.append(redact_keys(redact_urls(argument)))
     return shown
 
 

@@ -402,6 +402,15 @@ class Settings(Generic[U]):
     backup_retention_seconds: Duration = flag(
         "72h", "How far back the backup reaches; 0 keeps everything."
     )
+    backup_recipients: Strings = flag(
+        "",
+        "Encrypt the backup for these age public keys (age1...). Set it on every member.",
+        name="backup-recipient",
+        accumulates=True,  # dropping a key would lock its owner out unnoticed
+    )
+    backup_recipients_file: str = flag(
+        "", "File with more keys for --backup-recipient, one a line. It is read at startup."
+    )
     follow: UniqueStrings = flag(
         "", "Follow the cluster at these endpoints until promoted. Set it on every member."
     )

@@ -48,6 +48,8 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
         "backup-interval",
         "backup-snapshot-interval",
         "backup-retention",
+        "backup-recipient",
+        "backup-recipients-file",
         "follow",
         "follow-cacert",
         "follow-cert",

@@ -1,0 +1,27 @@
+"""Reads the public keys for which a member encrypts its backup.
+
+Elsewhere, an empty, misspelled or overridden setting is ignored. Here it is an error, because the
+member would write a plaintext backup.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from trouped.storage.archive.encryption import read_recipients
+from trouped.storage.archive.errors import BadKeyError
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.errors import ConfigError
+
+
+def with_recipients(config: Config) -> Config:
+    """Return `config` with the keys of both flags in `backup_recipients`. Raises ConfigError."""
+    values = config.backup_recipients or ("",) * ("backup-recipient" in config.explicit)
+    path = config.backup_recipients_file if "backup-recipients-file" in config.explicit else None
+    try:
+        recipients = read_recipients(values, path, "--backup-recipient")
+    except BadKeyError as error:
+        raise ConfigError(str(error)) from None
+    if not config.backup_url:
+        raise ConfigError("the backup's recipients are set, but --backup-url is not")
+    return replace(config, backup_recipients=recipients)
