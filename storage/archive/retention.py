@@ -17,7 +17,7 @@ from trouped.storage.archive.claims import CLAIMS, claim_name
 from trouped.storage.archive.periods import list_records
 from trouped.storage.archive.segment import list_sequences, segment_name
 from trouped.storage.archive.set_aside import list_objections, list_tails, valid_snapshots
-from trouped.storage.archive.snapshots import Snapshot, list_snapshots
+from trouped.storage.archive.snapshots import Snapshot, names_before
 
 
 class Retention(NamedTuple):
@@ -51,7 +51,7 @@ def expire(bucket: Bucket, retention: Retention, newest: Snapshot, age_ms: int) 
     oldest = retention.oldest_needed(snapshots, age_ms)
     if oldest is None:
         return
-    bucket.delete([snapshot.name for snapshot in list_snapshots(bucket) if snapshot < oldest])
+    bucket.delete(names_before(bucket, oldest))
     bucket.delete([segment_name(one) for one in list_sequences(bucket) if one < oldest.sequence])
     begun = [record for record in list_records(bucket) if record.sequence <= oldest.sequence]
     bucket.delete([record.name for record in begun if record.sequence < begun[-1].sequence])

@@ -1,7 +1,8 @@
 """The format of a segment: the changes between two positions in a cluster's history.
 
 A segment is MAGIC, a MessagePack pair of its header and its zstd-compressed batches, and the
-SHA-256 of both.
+SHA-256 of both. In an encrypted segment, the batches are an age file, and digests follow them. The
+header stays readable, and the SHA-256 covers the ciphertext, so neither needs an identity.
 """
 
 from __future__ import annotations
@@ -23,12 +24,14 @@ from trouped.environment import env
 from trouped.kv.auth.state import AuthState
 from trouped.kv.replay import EventKind, ReplayError, Revisions, decode_revisions, encode_revisions
 from trouped.storage.archive.bucket import Bucket
-from trouped.storage.archive.errors import ArchiveError, DamagedError
+from trouped.storage.archive.encryption import Identities, decrypt, encrypt
+from trouped.storage.archive.errors import ArchiveError, DamagedError, WrongIdentityError
 from trouped.storage.bolt.records import COUNTER_MAX
 
 SEGMENTS: Final = "segments"
 MAGIC: Final = b"trouped segment\n"
 FORMAT: Final = 1
+ENCRYPTED_FORMAT: Final = 2
 SEGMENT_BYTES_MAX: Final = 512 << 20
 """The limit for reading. A segment exceeds a few megabytes only if one revision does."""
 PREFETCHED_SEGMENTS: Final = 8
@@ -59,8 +62,22 @@ class Header(NamedTuple):
     session: int
     """The cluster's newest gateway session. Unlike the cluster ID, this number is random."""
     last_row_crc: int
+    """In an encrypted segment, a keyed digest of the checksum (digests.py)."""
     start: Position
     end: Position
+    recipients: tuple[str, ...] = ()
+    """The public keys, sorted; empty if the segment is plain. A chain has one set of them."""
+    secret_session: int = 0
+    """The session whose secret keys the digests; 0 if there are none."""
+
+
+class Digests(NamedTuple):
+    """What members compare in place of an encrypted segment's batches (digests.py)."""
+
+    rows: Sequence[tuple[int, bytes]] = ()
+    """Each row's ID and digest."""
+    events: Sequence[tuple[int, bytes]] = ()
+    """Each event's revision and digest."""
 
 
 @frozen
@@ -90,14 +107,24 @@ class Segment:
     """A segment whose checksum has been verified."""
 
     header: Header
-    compressed: bytes
+    body: bytes
+    packed_digests: bytes = b""
 
-    def batches(self) -> Iterator[Batch]:
-        """Decode the batches, one at a time. Raises DamagedError."""
+    def digests(self) -> Digests:
+        """Decode the digests of an encrypted segment. Raises DamagedError."""
         try:
-            if not 0 <= zstandard.frame_content_size(self.compressed) <= SEGMENT_BYTES_MAX:
+            rows, events = msgpack.unpackb(self.packed_digests, use_list=False)
+            return Digests(*([(int(at), one) for at, one in part] for part in (rows, events)))
+        except _MALFORMED:
+            raise DamagedError(f"{segment_name(self.header.sequence)} is malformed") from None
+
+    def batches(self, identities: Identities | None = None) -> Iterator[Batch]:
+        """Decode the batches, one at a time. Raises DamagedError or WrongIdentityError."""
+        compressed = self._decrypted(identities) if self.header.recipients else self.body
+        try:
+            if not 0 <= zstandard.frame_content_size(compressed) <= SEGMENT_BYTES_MAX:
                 raise ValueError("too large")
-            for time_ms, data, indexes in msgpack.unpackb(zstandard.decompress(self.compressed)):
+            for time_ms, data, indexes in msgpack.unpackb(zstandard.decompress(compressed)):
                 revisions = decode_revisions(data)
                 if len(indexes) != len(revisions.events):
                     raise ValueError("an event has no index")
@@ -105,6 +132,17 @@ class Segment:
                 yield Batch(int(time_ms), revisions, [int(index) for index in indexes])
         except (*_MALFORMED, zstandard.ZstdError, ReplayError, DecodeError):
             raise DamagedError(f"{segment_name(self.header.sequence)} is malformed") from None
+
+    def _decrypted(self, identities: Identities | None) -> bytes:
+        name = segment_name(self.header.sequence)
+        if identities is None:
+            raise WrongIdentityError(f"{name} is encrypted; give its private key as --identity")
+        try:
+            return decrypt(self.body, identities)
+        except WrongIdentityError as error:
+            raise WrongIdentityError(f"{name} is {error}") from None
+        except DamagedError:
+            raise DamagedError(f"{name} is malformed") from None
 
 
 def _check_auth(revisions: Revisions) -> None:
@@ -151,11 +189,21 @@ def last_sequence(bucket: Bucket, listed: int) -> int:
     return listed
 
 
-def encode_segment(header: Header, batches: Sequence[Batch]) -> bytes:
-    """Return a segment's content."""
+def encode_segment(
+    header: Header, batches: Sequence[Batch], digests: Digests | None = None
+) -> bytes:
+    """Return a segment's content, which is encrypted if the header has recipients."""
     body = [(one.time_ms, encode_revisions(one.revisions), one.raft_indexes) for one in batches]
     compressed = zstandard.compress(msgpack.packb(body), level=1)
-    data: bytes = MAGIC + msgpack.packb((FORMAT, header, compressed))
+    *common, recipients, secret_session = header
+    fields: tuple[object, ...] = (FORMAT, common, compressed)
+    if recipients:
+        encrypted, packed = (
+            encrypt(compressed, header.recipients),
+            msgpack.packb(digests or Digests()),
+        )
+        fields = (ENCRYPTED_FORMAT, common, encrypted, recipients, secret_session, packed)
+    data: bytes = MAGIC + msgpack.packb(fields)
     return data + hashlib.sha256(data).digest()
 
 
@@ -172,16 +220,21 @@ def read_segment(bucket: Bucket, sequence: int) -> Segment:
         raise DamagedError(f"{name} is truncated or altered: its checksum is wrong")
     try:
         version, *rest = msgpack.unpackb(content[len(MAGIC) :])
-        if version != FORMAT:
+        if version not in (FORMAT, ENCRYPTED_FORMAT):
             raise ArchiveError(f"{name} has format {version}; use a newer trouped")
-        (*numbers, start, end), compressed = rest
+        if version == FORMAT:
+            rest += [(), 0, b""]
+        (*numbers, start, end), body, recipients, secret_session, digests = rest
+        is_named = all(re.fullmatch("age1[0-9a-z]+", one) for one in recipients)
+        if version == ENCRYPTED_FORMAT and not (recipients and is_named and type(body) is bytes):
+            raise ValueError("no recipients, or no body")
         fields = [*map(int, numbers), Position(*map(int, start)), Position(*map(int, end))]
-        header = Header._make(fields)
+        header = Header._make([*fields, tuple(recipients), int(secret_session)])
     except _MALFORMED:
         raise DamagedError(f"{name} is malformed") from None
     if header.sequence != sequence or not 0 < header.chain <= sequence:
         raise DamagedError(f"{name} has the content of segment {header.sequence}")
-    return Segment(header, compressed)
+    return Segment(header, body, digests)
 
 
 def prefetched(bucket: Bucket, sequences: Iterable[int]) -> Iterator[Future[Segment]]:
