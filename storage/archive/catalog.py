@@ -40,6 +40,16 @@ class Chain:
         return self.head is None or self.head.sequence < self.last_sequence
 
     @property
+    def recipients(self) -> tuple[str, ...]:
+        """The chain's public keys. Empty if it is plain, or if no intact segment names them."""
+        return self.head.recipients if self.head else ()
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether a restore needs an identity."""
+        return bool(self.recipients) or any(one.is_encrypted for one in self.snapshots)
+
+    @property
     def start(self) -> tuple[int, int]:
         """The first restorable revision and its time. The chain must have a snapshot."""
         return self._dated(self.snapshots[0])

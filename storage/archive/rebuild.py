@@ -2,12 +2,14 @@
 
 Replay writes to a database that no member is running on, so no lease can expire midway. Memory
 holds a few segments at a time, whatever the length of the chain.
+
+A wrong identity is not damage. It ends the rebuild, and no other snapshot is tried.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -21,9 +23,10 @@ from trouped.kv.store import Progress
 from trouped.kv.writer import HistoryWriter
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain
-from trouped.storage.archive.errors import ArchiveError, DamagedError
-from trouped.storage.archive.segment import Batch, prefetched, segment_name
-from trouped.storage.archive.snapshots import Snapshot, downloaded
+from trouped.storage.archive.encryption import Identities
+from trouped.storage.archive.errors import ArchiveError, DamagedError, WrongIdentityError
+from trouped.storage.archive.segment import Batch, Segment, prefetched, segment_name
+from trouped.storage.archive.snapshots import Snapshot, check_ciphertext, downloaded
 from trouped.storage.archive.timeline import SETTLED_MS, SKEW_MS, Moment, format_time
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
@@ -95,6 +98,45 @@ def choose_chain(chains: Sequence[Chain], target: Target) -> Chain:
     return chain
 
 
+def segments_after(bucket: Bucket, chain: Chain, snapshot: Snapshot) -> Iterator[Segment]:
+    """Yield a chain's segments from a snapshot on, and check their links. Raises DamagedError."""
+    previous = None
+    for download in prefetched(bucket, range(snapshot.sequence + 1, chain.last_sequence + 1)):
+        try:
+            segment = download.result()
+        except ArchiveError as error:
+            raise DamagedError(str(error)) from None
+        header = segment.header
+        follows = header.start == previous if previous else header.start <= snapshot.position
+        if header.chain != chain.number or not follows:
+            raise DamagedError(f"{segment_name(header.sequence)} is not part of this chain")
+        previous = header.end
+        yield segment
+
+
+def download_progress(
+    bucket: Bucket, snapshot: Snapshot, meter: Meter | None
+) -> Callable[[int], None]:
+    """Return a function that passes the number of a snapshot's downloaded bytes to a meter."""
+    if meter is None:
+        return lambda _: None
+    total = 0
+    with suppress(ArchiveError):  # the download decides whether the snapshot is usable
+        total = bucket.size(snapshot.name)
+    return lambda done: meter("downloading", done, total, "bytes")
+
+
+def _check_identity(chain: Chain, identities: Identities | None) -> None:
+    """Raise WrongIdentityError if a chain names its keys, and none of them was given."""
+    given = identities.recipients if identities else ()
+    if chain.recipients and set(given).isdisjoint(chain.recipients):
+        found = f", which has only that of {', '.join(given)}" if given else ""
+        raise WrongIdentityError(
+            f"chain {chain.number} is encrypted, and needs the private key of "
+            f"{' or '.join(chain.recipients)} in the file of --identity{found}"
+        )
+
+
 class Rebuild:
     """One replay of a chain. `revision` and `time_ms` describe the state reached so far."""
 
@@ -105,6 +147,7 @@ class Rebuild:
         target: Target,
         report: Callable[[str], None],
         meter: Meter | None = None,
+        identities: Identities | None = None,
     ) -> None:
         """`report(text)` is called with each step and warning, and after each segment."""
         self._bucket = bucket
@@ -113,6 +156,7 @@ class Rebuild:
         self._moment = target.moment(chain)
         self._report = report
         self._meter = meter
+        self._identities = identities
         self.revision = self.time_ms = self.sequence = 0
         self._unusable = 0
         self.snapshot_damage = ""
@@ -121,11 +165,14 @@ class Rebuild:
     @contextmanager
     def base(self, scratch: Path, earlier: Sequence[Chain] = ()) -> Iterator[BoltFile]:
         """Download the newest readable snapshot before the target. Raises ArchiveError."""
+        _check_identity(self._chain, self._identities)
         for snapshot in reversed(self._target.snapshots(self._chain)):
             with ExitStack() as stack:
                 self._report(f"downloading {snapshot.name}")
                 try:
-                    file = stack.enter_context(self._downloaded(snapshot, scratch))
+                    file = self._download(snapshot, scratch, stack)
+                except WrongIdentityError:
+                    raise
                 except ArchiveError as error:
                     self.snapshot_damage = str(error)
                     self._report(f"warning: {error}")
@@ -140,14 +187,16 @@ class Rebuild:
             raise DamagedError(f"{damage}; the last restorable revision before it is {ends[-1]}")
         raise DamagedError(f"{damage}; no earlier revision is restorable")
 
-    def _downloaded(self, snapshot: Snapshot, scratch: Path) -> AbstractContextManager[BoltFile]:
-        total = 0
-        if self._meter:
-            with suppress(ArchiveError):  # the download decides whether the snapshot is usable
-                total = self._bucket.size(snapshot.name)
-        return downloaded(
-            self._bucket, snapshot, scratch, lambda done: self._measure("downloading", done, total)
-        )
+    def _download(self, snapshot: Snapshot, scratch: Path, stack: ExitStack) -> BoltFile:
+        after_chunk = download_progress(self._bucket, snapshot, self._meter)
+        try:
+            return stack.enter_context(
+                downloaded(self._bucket, snapshot, scratch, after_chunk, self._identities)
+            )
+        except WrongIdentityError:
+            if self._chain.recipients:  # the key fits the chain, so the age header may be damaged
+                check_ciphertext(self._bucket, snapshot, after_chunk)
+            raise
 
     def loaded(self, done: int, total: int) -> None:
         """Take the progress of `make_database`, except its last call, which follows the replay."""
@@ -222,25 +271,14 @@ class Rebuild:
 
     def _batches(self) -> Iterator[Batch]:
         """Yield the batches after the snapshot, up to the limit in time."""
-        previous, previous_ms, moment = None, -NEVER, self._moment
+        previous_ms, moment = -NEVER, self._moment
         goal = min(self._target.revision, self._chain.end[0])
-        numbers = range(self.sequence + 1, self._chain.last_sequence + 1)
-        for download in prefetched(self._bucket, numbers):
+        segments = segments_after(self._bucket, self._chain, self._snapshot)
+        while self.sequence < self._chain.last_sequence:
             self.sequence += 1
             if moment is not None and moment.precedes(self.sequence):
                 return
-            try:
-                segment = download.result()
-            except ArchiveError as error:
-                raise DamagedError(str(error)) from None
-            header = segment.header
-            follows = (
-                header.start == previous if previous else header.start <= self._snapshot.position
-            )
-            if header.chain != self._chain.number or not follows:
-                raise DamagedError(f"{segment_name(header.sequence)} is not part of this chain")
-            previous = header.end
-            for batch in segment.batches():
+            for batch in next(segments).batches(self._identities):
                 if moment is not None:
                     if not moment.admits(self.sequence, batch.time_ms):
                         moment.check_end(self.sequence, batch.time_ms, self.revision)

@@ -219,6 +219,7 @@ _POINT_IN_TIME: Final = (
     Option("to-revision", "uint", 0, "the revision (default: the newest)"),
     Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
 )
+_IDENTITY: Final = Option("identity", "string", "", "decrypt with the private keys in this file")
 _snapshot = partial(Command, abbreviates=True, counts_arguments=False)
 _BACKUPS: Final = (
     _snapshot("snapshot save", "FILE", "save a backup of a running member",
@@ -248,15 +249,16 @@ _BACKUPS: Final = (
     Command("backup list", "URL", "show the revisions and times in a continuous backup",
             "s3://bucket/prod", "tools.backup:show_chains", FILES, formats=_JSON),
     Command("backup verify", "URL", "check every object, and replay every chain",
-            "/var/backups/trouped", "tools.backup:verify", FILES),
+            "/var/backups/trouped", "tools.backup:verify", FILES, (_IDENTITY,),
+            details="Without --identity, an encrypted chain is only compared with its checksums."),
     Command("backup restore", "URL", "create a data directory or a snapshot file",
             "s3://bucket/prod --to-revision 1200 --output a.db", "tools.backup:restore_target",
-            FILES, (*_POINT_IN_TIME, *_RESTORE,
+            FILES, (*_POINT_IN_TIME, *_RESTORE, _IDENTITY,
                     Option("output", "string", "", "write this snapshot file, not a directory")),
             is_destructive=True),
     Command("backup export", "URL", "print keys as they were",
             "s3://bucket/prod --to-revision 1200 --prefix /jobs/", "tools.backup:export", FILES,
-            (*_POINT_IN_TIME, _VALUE_ONLY,
+            (*_POINT_IN_TIME, _VALUE_ONLY, _IDENTITY,
              Option("prefix", "string", "", "print the keys with this prefix (default: all)")),
             _FIELDS, prints_keys=True),
 )

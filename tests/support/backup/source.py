@@ -39,11 +39,11 @@ def state_of(directory):
         return list(queries.scan(b"\0", None)), leases, sorted(users)
 
 
-def restored(bucket, scratch, *, now_ms=0, report=lambda _: None, **target):
+def restored(bucket, scratch, *, now_ms=0, report=lambda _: None, identities=None, **target):
     """Restore a point of an archive, and return its `state_of`."""
     chains = list_chains(bucket, now_ms)
     chain = choose_chain(chains, Target(**target))
-    rebuild = Rebuild(bucket, chain, Target(**target), report)
+    rebuild = Rebuild(bucket, chain, Target(**target), report, identities=identities)
     with scratch_database(rebuild, scratch, chains[: chains.index(chain)]) as directory:
         return state_of(directory)
 

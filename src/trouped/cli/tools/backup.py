@@ -10,7 +10,7 @@ import math
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -29,7 +29,8 @@ from trouped.etcdpb.rpc_pb2 import RangeResponse, ResponseHeader
 from trouped.kv.store import KV, REVISION_MAX
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, list_chains
-from trouped.storage.archive.errors import ArchiveError, DamagedError
+from trouped.storage.archive.encryption import Identities, read_identities
+from trouped.storage.archive.errors import ArchiveError, DamagedError, WrongIdentityError
 from trouped.storage.archive.rebuild import (
     SCRATCH_FAILURES,
     Meter,
@@ -41,7 +42,7 @@ from trouped.storage.archive.rebuild import (
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.timeline import format_time
 from trouped.storage.archive.urls import open_bucket, parse_url
-from trouped.storage.archive.verify import problems_of
+from trouped.storage.archive.verify import problems_of, problems_without_replay
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.restore import make_database, restoring
 from trouped.storage.db.database import generation, open_current
@@ -92,6 +93,10 @@ def _meter(bar: Bar) -> Meter | None:
     return bar.update if bar.is_drawn else None
 
 
+def _identities(arguments: Arguments) -> Identities | None:
+    return read_identities(arguments.flags["identity"]) if "identity" in arguments.given else None
+
+
 @contextmanager
 def _scratch(exit_code: int) -> Iterator[Path]:
     """Yield the temporary directory, and keep its failures apart from damage in the backup."""
@@ -116,12 +121,12 @@ def show_chains(bucket: Bucket, arguments: Arguments) -> None:
     for chain in chains:
         if chain is not chains[0]:
             print("gap: the revisions between these chains cannot be restored")
-        print(_described(chain), *_set_aside(chain), sep="\n")
+        print(_described(chain), *_encryption(chain, chains), *_set_aside(chain), sep="\n")
         if chain.holes:
             print(f"  missing or damaged segments: {chain.holes}; run `troupectl backup verify`")
 
 
-def _summary(chain: Chain) -> dict[str, int | str]:
+def _summary(chain: Chain) -> dict[str, object]:
     (first_revision, first_ms), (revision, time_ms) = chain.start, chain.end
     return {
         "chain": chain.number,
@@ -132,6 +137,8 @@ def _summary(chain: Chain) -> dict[str, int | str]:
         "snapshots": len(chain.snapshots),
         "missing_segments": chain.holes,
         "set_aside_segments": len(chain.set_aside),
+        "encrypted": chain.is_encrypted,
+        "recipients": chain.recipients,
     }
 
 
@@ -144,6 +151,14 @@ def _described(chain: Chain) -> str:
     ).format_map(_summary(chain))
 
 
+def _encryption(chain: Chain, chains: Sequence[Chain]) -> list[str]:
+    if chain.is_encrypted:
+        recipients = chain.recipients or ["keys that no intact segment names"]
+        return [f"  encrypted for {recipient}" for recipient in recipients]
+    is_notable = chain.snapshots and any(other.is_encrypted for other in chains)
+    return ["  not encrypted"] if is_notable else []
+
+
 def _set_aside(chain: Chain) -> list[str]:
     if not chain.set_aside:
         return []
@@ -152,22 +167,38 @@ def _set_aside(chain: Chain) -> list[str]:
 
 
 @_on_bucket
-def verify(bucket: Bucket, _: Arguments) -> None:
+def verify(bucket: Bucket, arguments: Arguments) -> None:
     """Run `troupectl backup verify`."""
+    identities = _identities(arguments)
     chains = list_chains(bucket)
-    failed = 0
+    failed = unreplayed = 0
     for chain in chains:
-        overall = Bar()
+        overall, verdict = Bar(), ": OK" if chain.snapshots else ""
         with _scratch(FAILED if failed else NOT_VERIFIED) as scratch, progress_bar(overall) as bar:
-            lines = _ProgressLines(bar)
-            problems = problems_of(bucket, chain, scratch, lines, _meter(bar), overall.update)
-        verdict = ": DAMAGED" if problems else ": OK" if chain.snapshots else ""
-        notes = [*(f"  {problem}" for problem in problems), *_set_aside(chain)]
-        print(_described(chain) + verdict, *notes, sep="\n")
+            lines, meter = _ProgressLines(bar), _meter(bar)
+            try:
+                notes = problems = problems_of(
+                    bucket, chain, scratch, lines, meter, overall.update, identities
+                )
+            except WrongIdentityError as error:
+                problems = problems_without_replay(bucket, chain, lines, meter)
+                verdict, notes = ": checksums OK", [*problems, f"not replayed: {error}"]
+                unreplayed += 1
+        verdict = ": DAMAGED" if problems else verdict
+        print(
+            _described(chain) + verdict,
+            *(f"  {note}" for note in notes),
+            *_set_aside(chain),
+            sep="\n",
+        )
         failed += bool(problems)
     if failed:
         raise CommandError(f"damaged chains: {failed} of {len(chains)}")
     choose_chain(chains, Target())  # raises an error if the newest chain has no snapshot
+    if unreplayed and identities:
+        raise CommandError(
+            f"chains that --identity cannot decrypt: {unreplayed} of {len(chains)}", NOT_VERIFIED
+        )
 
 
 # --- restore and export ---------------------------------------------------------------------------
@@ -186,18 +217,21 @@ def export(bucket: Bucket, arguments: Arguments) -> None:
 
 
 def _despite_expiry(
-    command: Callable[[Bucket, Arguments], None], bucket: Bucket, arguments: Arguments
+    command: Callable[[Bucket, Arguments, Identities | None], None],
+    bucket: Bucket,
+    arguments: Arguments,
 ) -> None:
     """Run a command, and repeat it if the objects that it missed may have expired meanwhile."""
+    identities = _identities(arguments)  # only once, because the file may be a pipe
     for _ in range(REPEATS_MAX):
         oldest = list_snapshots(bucket)[:1]
         try:
-            return command(bucket, arguments)
+            return command(bucket, arguments, identities)
         except DamagedError:
             if list_snapshots(bucket)[:1] <= oldest:
                 raise
         warn("a part of the backup has expired meanwhile; starting again")
-    return command(bucket, arguments)
+    return command(bucket, arguments, identities)
 
 
 def _target(arguments: Arguments) -> Target:
@@ -220,25 +254,29 @@ def _target(arguments: Arguments) -> Target:
     return Target(time_ms=since_epoch // timedelta(milliseconds=1))
 
 
-def _plan(bucket: Bucket, arguments: Arguments, bar: Bar) -> tuple[Rebuild, list[Chain]]:
+def _plan(
+    bucket: Bucket, arguments: Arguments, identities: Identities | None, bar: Bar
+) -> tuple[Rebuild, list[Chain]]:
     """Return the replay that the flags ask for, and the chains before the one that it uses."""
     target = _target(arguments)
     chains = list_chains(bucket)
     chain = choose_chain(chains, target)
-    rebuild = Rebuild(bucket, chain, target, _ProgressLines(bar), _meter(bar))
+    if identities and not chain.is_encrypted:
+        warn(f"warning: chain {chain.number} is not encrypted, so --identity is not used")
+    rebuild = Rebuild(bucket, chain, target, _ProgressLines(bar), _meter(bar), identities)
     return rebuild, chains[: chains.index(chain)]
 
 
-def _restore(bucket: Bucket, arguments: Arguments) -> None:
+def _restore(bucket: Bucket, arguments: Arguments, identities: Identities | None) -> None:
     bump = bump_of(arguments)
     if "output" in arguments.given:
         path = Path(arguments.flags["output"])
         with progress_bar() as bar:
-            rebuild = _restore_file(bucket, arguments, path, bump, bar)
+            rebuild = _restore_file(bucket, arguments, identities, path, bump, bar)
     else:
         founding, path, wal_dir = new_member(arguments)
         with progress_bar() as bar, restoring(path, founding, wal_dir) as member:
-            rebuild, earlier = _plan(bucket, arguments, bar)
+            rebuild, earlier = _plan(bucket, arguments, identities, bar)
             with rebuild.base(member, earlier) as file:
                 make_database(file, member, founding, bump, rebuild.replay, rebuild.loaded)
             record_peer_tls(founding, member)
@@ -254,7 +292,14 @@ def _restore(bucket: Bucket, arguments: Arguments) -> None:
     )
 
 
-def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int, bar: Bar) -> Rebuild:
+def _restore_file(
+    bucket: Bucket,
+    arguments: Arguments,
+    identities: Identities | None,
+    path: Path,
+    bump: int,
+    bar: Bar,
+) -> Rebuild:
     if arguments.given & {"data-dir", "wal-dir"}:
         raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
     if arguments.flags["output"] == "-" or arguments.flags["output"].endswith("/"):
@@ -263,7 +308,7 @@ def _restore_file(bucket: Bucket, arguments: Arguments, path: Path, bump: int, b
         raise CommandError(f'output "{path}" exists')
     if not path.parent.is_dir():
         raise CommandError(f'the directory of output "{path}" does not exist')
-    rebuild, earlier = _plan(bucket, arguments, bar)
+    rebuild, earlier = _plan(bucket, arguments, identities, bar)
     with (
         scratch_database(rebuild, path.parent, earlier, bump) as directory,
         (directory / "snapshot").open("x+b") as file,
@@ -287,12 +332,12 @@ def _size(name: str) -> int:
         return 0
 
 
-def _export(bucket: Bucket, arguments: Arguments) -> None:
+def _export(bucket: Bucket, arguments: Arguments, identities: Identities | None) -> None:
     printer = Printer(arguments)
     key, end = key_range([arguments.flags["prefix"]], prefix=True, from_key=False)
     with ExitStack() as stack:
         with _scratch(FAILED) as scratch, progress_bar() as bar:
-            rebuild, earlier = _plan(bucket, arguments, bar)
+            rebuild, earlier = _plan(bucket, arguments, identities, bar)
             directory = stack.enter_context(scratch_database(rebuild, scratch, earlier))
         warn(f"keys at revision {rebuild.revision} of {format_time(rebuild.time_ms)}")
         header = ResponseHeader(revision=rebuild.revision)
