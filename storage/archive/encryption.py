@@ -10,10 +10,12 @@ bytes and the length of a ciphertext are random, also in the simulation.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from io import BytesIO
 from pathlib import Path
-from typing import Any, Final
+from types import SimpleNamespace
+from typing import IO, Any, Final
 
 from trouped.base.redaction import has_private_key, redact_keys
 from trouped.storage.archive.errors import BadKeyError, DamagedError, WrongIdentityError
@@ -21,7 +23,7 @@ from trouped.storage.archive.errors import BadKeyError, DamagedError, WrongIdent
 MAGIC: Final = b"age-encryption.org/v1\n"
 """The start of every encrypted file."""
 _KEY_FILE_BYTES_MAX: Final = 1 << 20
-_OUTPUT_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 
 
 class Identities:
@@ -49,16 +51,16 @@ def parse_recipients(text: str) -> tuple[str, ...]:
     return tuple(sorted(found))
 
 
-def read_recipients(values: Iterable[str], path: str | None, flag: str) -> tuple[str, ...]:
+def read_recipients(values: Sequence[str] | None, path: str | None, flag: str) -> tuple[str, ...]:
     """Merge the keys of the flags `<flag>` and `<flag>s-file`. Raises BadKeyError.
 
-    A flag that is given must have a key, so that an empty value never turns encryption off.
+    None stands for an absent flag. An empty one is an error, so that it never means plaintext.
     """
     found: set[str] = set()
     source = flag
     try:
-        for value in values:
-            found.update(parse_recipients(value))
+        if values is not None:
+            found.update(*map(parse_recipients, values or [""]))
         if path is not None:
             source = f"{flag}s-file {redact_keys(path)}".strip()
             found.update(parse_recipients(_read_key_file(path)))
@@ -125,11 +127,23 @@ def decrypt(data: bytes, identities: Identities) -> bytes:
 
 def encrypt_chunks(chunks: Iterable[bytes], recipients: Iterable[str]) -> Iterator[bytes]:
     """Encrypt a stream in bounded memory. The identity of any one recipient decrypts it."""
+    return _pumped(_encryptor(recipients), chunks)
+
+
+@contextmanager
+def encrypting(file: IO[bytes], recipients: Iterable[str]) -> Iterator[Callable[[bytes], int]]:
+    """Yield a function that encrypts a chunk into `file`. A normal exit ends the stream."""
+    with closing(_encryptor(recipients)) as pump:
+        yield lambda chunk: file.write(pump.feed(chunk)) if chunk else 0
+        file.write(pump.feed(b""))
+
+
+def _encryptor(recipients: Iterable[str]) -> _Pump:
     from pyrage import encrypt_io, x25519
 
     keys = [x25519.Recipient.from_str(recipient) for recipient in recipients]
     assert keys, "no recipients"
-    return _Pump(chunks).run(lambda pump: encrypt_io(pump, pump, keys))
+    return _Pump(lambda source, target: encrypt_io(source, target, keys))
 
 
 def decrypt_chunks(chunks: Iterable[bytes], identities: Identities) -> Iterator[bytes]:
@@ -140,9 +154,9 @@ def decrypt_chunks(chunks: Iterable[bytes], identities: Identities) -> Iterator[
     """
     from pyrage import DecryptError, decrypt_io
 
-    def run(pump: _Pump) -> None:
+    def run(source: object, target: BytesIO) -> None:
         try:
-            decrypt_io(pump, pump, identities.keys)
+            decrypt_io(source, target, identities.keys)
         except (DecryptError, OSError) as error:
             if str(error) == "No matching keys found":
                 keys = ", ".join(identities.recipients)
@@ -151,66 +165,55 @@ def decrypt_chunks(chunks: Iterable[bytes], identities: Identities) -> Iterator[
                 ) from None
             raise DamagedError("the encrypted data is truncated or altered") from None
 
-    return _Pump(chunks).run(run)
+    return _pumped(_Pump(run), chunks)
 
 
 class _Pump:
-    """Turns a pyrage call, which reads one file and writes another, into an iterator.
+    """Runs a pyrage call, which reads one file and writes another, a chunk at a time.
 
-    The call runs in a greenlet, with this object as both files. It is suspended when it needs a
-    chunk or has filled one. All I/O thus happens in the caller's stack, so its exceptions keep
-    their types, and no thread is needed. One thread must consume the whole iterator.
+    The call runs in a greenlet, whose `read` switches back to the caller, so no thread is needed.
+    One thread must feed the whole stream. pyrage wraps or drops the exceptions of its files,
+    including those of signal handlers, so neither `read` nor `write` may run Python code.
     """
 
-    def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = filter(None, chunks)
-        self._input = memoryview(b"")
-        self._has_ended = False
-        self._output: list[bytes] = []
-        self._output_bytes = 0
-        self._call: Any = None
+    def __init__(self, call: Callable[[object, BytesIO], None]) -> None:
+        from greenlet import getcurrent, greenlet
 
-    def run(self, call: Callable[[_Pump], None]) -> Generator[bytes, None, None]:
-        """Yield what `call(self)` writes."""
-        from greenlet import greenlet
+        self._current = getcurrent
+        self._call = greenlet(call)
+        self._input = SimpleNamespace()
+        self._output = BytesIO()
+        self._wanted_bytes = 0
 
-        self._call = greenlet(lambda: call(self))
-        try:
-            while not self._call.dead:
-                if not self._input and not self._has_ended:
-                    self._input = memoryview(next(self._chunks, b""))
-                    self._has_ended = not self._input
-                self._resume()
-                if self._output_bytes >= _OUTPUT_BYTES or (self._call.dead and self._output):
-                    output, self._output, self._output_bytes = self._output, [], 0
-                    yield b"".join(output)
-        finally:
-            self._abandon()
+    def feed(self, chunk: bytes | memoryview) -> bytes:
+        """Pass a chunk to the call, and return its new output. An empty chunk ends the input."""
+        call = self._call
+        call.parent = self._current()
+        self._input.read = call.parent.switch
+        if not call:  # not started yet
+            self._wanted_bytes = call.switch(self._input, self._output)
+        done = 0
+        while not call.dead and (done < len(chunk) or not chunk):
+            data = bytes(chunk[done : done + self._wanted_bytes])
+            done += len(data)
+            self._wanted_bytes = call.switch(data)
+        output = self._output.getvalue()
+        self._output.seek(0)
+        self._output.truncate()
+        return output
 
-    def read(self, size: int) -> bytes:
-        """Return up to `size` bytes of input to pyrage."""
-        while not self._input and not self._has_ended:
-            self._call.parent.switch()
-        data, self._input = self._input[:size], self._input[size:]
-        return bytes(data)
+    def close(self) -> None:
+        """Let an unfinished call return, so that it frees its memory."""
+        if self._call:
+            with suppress(DamagedError, WrongIdentityError):  # its result is no longer wanted
+                self.feed(b"")
 
-    def write(self, data: bytes) -> int:
-        """Take output from pyrage."""
-        self._output.append(data)
-        self._output_bytes += len(data)
-        if self._output_bytes >= _OUTPUT_BYTES:
-            self._call.parent.switch()
-        return len(data)
 
-    def _resume(self) -> None:
-        from greenlet import getcurrent
-
-        self._call.parent = getcurrent()
-        self._call.switch()
-
-    def _abandon(self) -> None:
-        """End the input of an unfinished call, so that it returns and frees its memory."""
-        self._input, self._has_ended = memoryview(b""), True
-        with suppress(DamagedError):  # the input ends early, and the output is not used
-            while self._call:
-                self._resume()
+def _pumped(pump: _Pump, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    with closing(pump):
+        for chunk in chunks:
+            for start in range(0, len(chunk), _CHUNK_BYTES):
+                if output := pump.feed(memoryview(chunk)[start : start + _CHUNK_BYTES]):
+                    yield output
+        if output := pump.feed(b""):
+            yield output

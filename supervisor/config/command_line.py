@@ -44,6 +44,8 @@ class FlagValues:
     """Names of the flags that were set explicitly."""
     arguments: tuple[str, ...] = ()
     """The positional arguments that follow the flags."""
+    file_keys: tuple[str, ...] = ()
+    """The top-level keys of the configuration file, even if they are unknown or have no value."""
     warnings: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     notes: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     """Messages to log at level info, each as (message, fields)."""

@@ -60,6 +60,7 @@ def read_config_file(path: str) -> FlagValues:
         else:
             found.unknown.append(key)
     top = document.value if isinstance(document.value, dict) else {}
+    settings.file_keys = tuple(top)
     peers = top.get("peer-transport-security")
     if peers is not None and peers.value is None:
         place = f" (line {peers.line}: peer-transport-security is empty)"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from trouped.base.redaction import redact_keys
+
 
 class ConfigError(Exception):
     """The configuration is invalid. `str(error)` and `exit_code` are the same as in etcd.
@@ -22,6 +24,7 @@ class ConfigError(Exception):
         msg: str = "failed to verify flags",
         fields: Mapping[str, object] | None = None,
     ) -> None:
+        text = redact_keys(text)  # it may repeat a misplaced argument
         super().__init__(text)
         self.exit_code = exit_code
         self.level = level

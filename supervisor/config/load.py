@@ -35,6 +35,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
 def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
     """Build the configuration from parsed arguments and the environment. Raises ConfigError."""
     path = settings.values["config-file"] or environ.get(FLAGS["config-file"].variable, "")
+    mentioned = [*settings.explicit, *(name for name in environ if name.startswith("ETCD_"))]
     if path:
         ignored, settings = settings, _from_file(str(path))
         _check_password_not_ignored(ignored, environ, settings)
@@ -50,7 +51,20 @@ def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
         from trouped.supervisor.config.recipients import with_recipients  # it is optional
 
         config = with_recipients(config)
+    else:
+        _check_recipients_not_ignored([*mentioned, *settings.file_keys])
     return complete(config)
+
+
+def _check_recipients_not_ignored(names: Sequence[str]) -> None:
+    """Raise ConfigError if a setting that has no effect was meant to encrypt the backup."""
+    for name in sorted(names):
+        if "backup" in name.lower() and "recipient" in name.lower():
+            raise ConfigError(
+                f"{name} is empty, misspelled, or ignored beside --config-file, so the backup "
+                "would not be encrypted: set backup-recipient or backup-recipients-file, or "
+                f"remove {name}"
+            )
 
 
 def _check_password_not_ignored(

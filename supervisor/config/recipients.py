@@ -1,8 +1,4 @@
-"""Reads the public keys for which a member encrypts its backup.
-
-Elsewhere, an empty, misspelled or overridden setting is ignored. Here it is an error, because the
-member would write a plaintext backup.
-"""
+"""Reads the public keys for which a member encrypts its backup."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from trouped.supervisor.config.errors import ConfigError
 
 def with_recipients(config: Config) -> Config:
     """Return `config` with the keys of both flags in `backup_recipients`. Raises ConfigError."""
-    values = config.backup_recipients or ("",) * ("backup-recipient" in config.explicit)
+    values = config.backup_recipients if "backup-recipient" in config.explicit else None
     path = config.backup_recipients_file if "backup-recipients-file" in config.explicit else None
     try:
         recipients = read_recipients(values, path, "--backup-recipient")

@@ -103,8 +103,8 @@ def _escape(char: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Return `text` as one line that is safe to print to a terminal, without URL credentials."""
-    return escaped(redact_urls(text))
+    """Return `text` as one line that is safe to print, without URL credentials or age keys."""
+    return escaped(redact_keys(redact_urls(text)))
 
 
 def printable_lines(text: str) -> str:

@@ -19,7 +19,7 @@ NOT_AT_A_START = {
     *("trouped.api.json.gateway", "trouped.actors.metrics.collector"),
     *("trouped.kv.v2", "trouped.storage.db.v2_tree", "trouped.api.v2.keys"),
     *("trouped.observe.health", "trouped.faults.clients"),
-    *("trouped.proxy", "trouped.net.grpc.client", "dns", "greenlet"),
+    *("trouped.proxy", "trouped.net.grpc.client", "dns", "greenlet", "pyrage"),
 }
 MEMBER = """trouped.supervisor.startup.start, trouped.supervisor.tree as tree, importlib
 for spec in tree.children(1, 1): importlib.import_module(spec.module)

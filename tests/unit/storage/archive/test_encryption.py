@@ -3,6 +3,7 @@
 import codecs
 import itertools
 import random
+import signal
 
 import pytest
 from pyrage import x25519
@@ -38,11 +39,11 @@ SAVED_AS = {
 def test_key_files_are_read_as_people_save_them(tmp_path, save):
     both, path = tuple(sorted([PUBLIC, OTHER_PUBLIC])), tmp_path / "keys"
     path.write_bytes(save(f"# Zoë\n\n {PUBLIC} \n{OTHER_PUBLIC}  # spare\n{PUBLIC.upper()}\n"))
-    assert read_recipients([], str(path), "--recipient") == both
+    assert read_recipients(None, str(path), "--recipient") == both
     path.write_bytes(save(f"# Zoë\n# public key: {PUBLIC}\n{KEY}\n\n{OTHER}\n"))
     assert read_identities(path).recipients == both
     with pytest.raises(BadKeyError, match=r"--recipients-file .*keys: found a private key"):
-        read_recipients([], str(path), "--recipient")
+        read_recipients(None, str(path), "--recipient")
 
 
 @pytest.mark.parametrize(
@@ -122,3 +123,15 @@ def test_failure_of_the_source_keeps_its_type():
     for length in (10, 100_000):
         with pytest.raises(ConnectionResetError):
             list(decrypt_chunks(failing(sealed[:length]), OWNER))
+
+
+def test_interrupt_is_not_mistaken_for_damage():
+    endless = decrypt_chunks(encrypt_chunks(itertools.repeat(bytes(MIB)), [PUBLIC]), OWNER)
+    before = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    try:
+        next(endless)
+        with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - the timer must start in here
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0.01)
+            all(endless)
+    finally:
+        signal.signal(signal.SIGVTALRM, before)
