@@ -107,6 +107,8 @@ backup:
   snapshotInterval: 1h
   # 0 keeps everything.
   retention: 72h
+  # Encrypts the backup for these public keys from age-keygen (age1...). Empty: plaintext.
+  recipients: []
   # For file://, the claim to mount at /backup. Several members need ReadWriteMany.
   existingClaim: ""
   s3:
@@ -122,6 +124,11 @@ backup:
   restoreFrom: ""
   # More flags for `troupectl backup restore`, such as --to-revision=1200.
   restoreArgs: []
+  # For an encrypted restoreFrom, a Secret with the private key's file. Only the container that
+  # restores mounts it. Delete the Secret afterwards.
+  restoreIdentity:
+    existingSecret: ""
+    key: identity
 
 # These need the Prometheus Operator. `labels` are those by which your Prometheus selects them.
 serviceMonitor:

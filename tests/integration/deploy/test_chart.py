@@ -25,6 +25,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member
 
 pytestmark = [pytest.mark.e2e, NEEDS_HELM]
+RECIPIENT = "age19psjl2fr633xzjkun9veaw7jxhultfdfwvpuy4sn9sj6mtf9vavqtlcgsy"
 MISTAKES = {
     "replicaCount=3": "replicaCount",
     "replicas=-1": "replicas",
@@ -52,6 +53,10 @@ MISTAKES = {
     "backup.s3.existingSecret=a": "set backup.url",
     "backup.restoreFrom=s3://a": "needs replicas=1",
     "backup.restoreFrom=s3://a,backup.url=s3://a/,replicas=1": "must differ",
+    f"backup.recipients[0]={RECIPIENT}": "needs backup.url",
+    "backup.url=s3://a,backup.recipients[0]=": "must be one public key",
+    "backup.url=s3://a,backup.restoreFrom=s3://b,replicas=1,"
+    "backup.restoreIdentity.existingSecret=a": "would be plaintext",
     "alerts.enabled=true": "needs serviceMonitor.enabled",
     "extraEnv[0].name=ETCD_DATA_DIR": "conflicts with the flag --data-dir",
 }
@@ -195,3 +200,24 @@ def test_a_pod_starts_without_the_secret_of_roots_password() -> None:
     volumes = pod_spec(only(render("users"), "StatefulSet"))["volumes"]
 
     assert [one["secret"]["optional"] for one in volumes if one["name"] == "initial-root"] == [True]
+
+
+def test_members_get_the_recipients_and_only_the_restore_gets_the_identity() -> None:
+    settings = (f"backup.recipients[0]={RECIPIENT}", "backup.restoreIdentity.existingSecret=key")
+    pod = pod_spec(only(render("restore", *settings), "StatefulSet"))
+    (restore,), (member,) = pod["initContainers"], pod["containers"]
+
+    (volume,) = (one for one in pod["volumes"] if one.get("secret", {}).get("secretName") == "key")
+    (mount,) = (one for one in restore["volumeMounts"] if one["name"] == volume["name"])
+    (item,) = volume["secret"]["items"]
+    assert f"--identity={mount['mountPath']}/{item['path']}" in restore["args"]
+    assert f"--backup-recipient={RECIPIENT}" in member["args"]
+    assert volume["name"] not in str(member)
+    assert volume["name"] not in str(render("restore", *settings, "backup.restoreFrom="))
+
+
+def test_a_private_key_as_recipient_is_refused_and_not_repeated() -> None:
+    with pytest.raises(ToolError, match="never give the private key") as caught:
+        render("secrets", "backup.recipients[0]=AGE-SECRET-KEY-1QQQ")
+
+    assert "1QQQ" not in str(caught.value)

@@ -60,10 +60,14 @@ beyond three restarts no pod.
 - --backup-interval={{ .Values.backup.interval }}
 - --backup-snapshot-interval={{ .Values.backup.snapshotInterval }}
 - --backup-retention={{ .Values.backup.retention }}
+{{- range .Values.backup.recipients }}
+- --backup-recipient={{ trim . }}
+{{- end }}
 {{- end }}
 {{- end }}
 
-{{/* The fields that a member's container shares with the one that restores its backup. */}}
+{{/* The fields that a member's container shares with the one that restores its backup.
+volumeMounts comes last, so that a container can add to it. */}}
 {{- define "trouped.memberContainer" -}}
 {{ include "trouped.container" . }}
 env:

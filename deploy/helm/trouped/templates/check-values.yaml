@@ -60,6 +60,17 @@
   {{- if and (or .existingClaim .s3.existingSecret .s3.region .s3.endpoint) (not .url) (not .restoreFrom) }}
     {{- fail "backup is configured but off: set backup.url" }}
   {{- end }}
+  {{- range $index, $key := .recipients }}
+    {{- if not (regexMatch "^age1[a-z0-9]{58}$" (trim $key)) }}
+      {{- fail (printf "backup.recipients[%d] must be one public key (age1...), as `age-keygen -y` prints it; never give the private key" $index) }}
+    {{- end }}
+  {{- end }}
+  {{- if and .recipients (not .url) }}
+    {{- fail "backup.recipients needs backup.url" }}
+  {{- end }}
+  {{- if and .restoreFrom (.restoreIdentity).existingSecret .url (not .recipients) }}
+    {{- fail "the restored cluster's backup would be plaintext: set backup.recipients, or set backup.url only after the restore" }}
+  {{- end }}
   {{- if and .restoreFrom (ne (int $.Values.replicas) 1) }}
     {{- fail "backup.restoreFrom needs replicas=1: restore one member, then clear it and scale up" }}
   {{- end }}

@@ -46,16 +46,23 @@ spec:
           labelSelector:
             matchLabels:
               {{ include "trouped.selector" . }}
+      {{- $identity := and .Values.backup.restoreFrom (.Values.backup.restoreIdentity).existingSecret }}
       {{- if .Values.backup.restoreFrom }}
       initContainers:
         - name: restore
           {{- include "trouped.memberContainer" . | nindent 10 }}
+            {{- if $identity }}
+            - {name: restore-identity, mountPath: /etc/trouped/restore, readOnly: true}
+            {{- end }}
           command: {{- list "sh" "-c" (.Files.Get "files/restore.sh") "restore" | toYaml | nindent 12 }}
           args:
             - {{ quote .Values.backup.restoreFrom }}
             - --name=$(POD_NAME)
             - --initial-advertise-peer-urls={{ include "trouped.scheme" .Values.tls.peer }}://$(POD_NAME).$(DOMAIN):2380
             {{- include "trouped.clusterArgs" . | nindent 12 }}
+            {{- if $identity }}
+            - --identity=/etc/trouped/restore/identity
+            {{- end }}
             {{- range .Values.backup.restoreArgs }}
             - {{ quote . }}
             {{- end }}
@@ -115,6 +122,13 @@ spec:
               - {key: tls.crt, path: tls.crt}
               - {key: tls.key, path: tls.key}
         {{- end }}
+        {{- end }}
+        {{- with $identity }}
+        - name: restore-identity
+          secret:
+            secretName: {{ quote . }}
+            items: [{key: {{ $.Values.backup.restoreIdentity.key | default "identity" | quote }}, path: identity}]
+            optional: true  # a pod that has data must start after the Secret is deleted
         {{- end }}
         {{- with .Values.backup.existingClaim }}
         - name: backup
