@@ -48,6 +48,10 @@ class BoltError(Exception):
     """The file is not a usable backup; the message gives the reason."""
 
 
+class EncryptedError(BoltError):
+    """The file is encrypted with age."""
+
+
 def fnv(data: bytes) -> int:
     """Return the 64-bit FNV-1a hash, which bbolt uses as the checksum of a meta page."""
     digest = 0xCBF29CE484222325

@@ -202,6 +202,7 @@ _ACTORS: Final = (
 )
 
 _NOT_LOCKED: Final = Option("timeout", "duration", 0, "no effect: backup files are not locked")
+_IDENTITY: Final = Option("identity", "string", "", "the private key's file, to decrypt a backup")
 _RESTORE: Final = (
     Option("data-dir", "string", "", "the data directory to create (default: NAME.etcd)"),
     Option("wal-dir", "string", "", "where the Raft log goes (default: in the data directory)"),
@@ -223,10 +224,12 @@ _IDENTITY: Final = Option("identity", "string", "", "decrypt with the private ke
 _snapshot = partial(Command, abbreviates=True, counts_arguments=False)
 _BACKUPS: Final = (
     _snapshot("snapshot save", "FILE", "save a backup of a running member",
-              "backup.db --endpoints localhost:2379", "tools.snapshot:save", CLUSTER),
+              "backup.db --endpoints localhost:2379", "tools.snapshot:save", CLUSTER,
+              (Option("recipient", "strings", (), "encrypt for these age public keys (age1...)"),
+               Option("recipients-file", "string", "", "encrypt for the keys in this file"))),
     _snapshot("snapshot restore", "FILE", "create a data directory from a trouped or etcd backup",
               "backup.db --data-dir restored.etcd", "tools.snapshot:restore_file", FILES,
-              (*_RESTORE, _NOT_LOCKED), is_destructive=True),
+              (*_RESTORE, _IDENTITY, _NOT_LOCKED), is_destructive=True),
     Command("snapshot salvage", "FILE", "save what can be verified in a damaged data directory",
             "--data-dir m1.etcd rescued.db", "tools.salvage:run", DATA_DIRECTORY,
             (Option("data-dir", "string", "", "the stopped member's directory; it is only read"),
@@ -238,11 +241,12 @@ _BACKUPS: Final = (
             details="The member must still be running. FILE is written as the member's user,\n"
                     "and its directory needs room for about twice the database."),
     _snapshot("snapshot status", "FILE", "print hash, revision, keys and size of a backup",
-              "backup.db -w table", "tools.snapshot:status", FILES, (_NOT_LOCKED,),
+              "backup.db -w table", "tools.snapshot:status", FILES, (_IDENTITY, _NOT_LOCKED),
               (*_TABLE, "fields")),
     _snapshot("snapshot hashkv", "FILE", "print the HashKV of a backup",
               "backup.db --rev 100", "tools.snapshot:hashkv", FILES,
-              (Option("rev", "uint", 0, "hash up to this revision (default: all)"), _NOT_LOCKED),
+              (Option("rev", "uint", 0, "hash up to this revision (default: all)"), _IDENTITY,
+               _NOT_LOCKED),
               (*_TABLE, "fields")),
     _snapshot("snapshot version", "", "print the version of etcd's file format",
               "", "tools.snapshot:version", FILES),

@@ -21,9 +21,12 @@ from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
 from trouped.cli.output import warn
 from trouped.cli.render.progress import Bar, progress_bar
+from trouped.cli.tools.backup_file import open_backup
 from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
+from trouped.storage.archive.encryption import read_recipients
+from trouped.storage.archive.errors import BadKeyError
 from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
@@ -42,7 +45,15 @@ from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
 
 NO_HASH: Final = "snapshot missing hash but --skip-hash-check=false"
-FAILURES: Final = (BoltError, ValueError, DatabaseError, StartError, WalDiskError, WalSpaceError)
+FAILURES: Final = (
+    BoltError,
+    BadKeyError,
+    ValueError,
+    DatabaseError,
+    StartError,
+    WalDiskError,
+    WalSpaceError,
+)
 
 
 def version(_: Arguments) -> None:
@@ -63,17 +74,26 @@ def save(arguments: Arguments) -> None:
     from trouped.cli.tools import snapshot_save
 
     (name,) = arguments.positional
+    recipients = _recipients(arguments)
     config = client_config(arguments)
     seconds = config.command_seconds if "command-timeout" in arguments.given else None
     with progress_bar() as bar:
         bar.update("waiting for the member")
         progress = partial(bar.update, "saving")
-        server, warning = snapshot_save.save(config, Path(name), seconds, progress)
+        server, warning = snapshot_save.save(config, Path(name), recipients, seconds, progress)
     if warning:
         warn(f"Warning: {warning}")
     print(f"Snapshot saved at {name}")
     if server:
         print(f"Server version {server}")
+
+
+def _recipients(arguments: Arguments) -> tuple[str, ...]:
+    """Return the public keys for which `save` encrypts. Raises BadKeyError."""
+    flags, given = arguments.flags, arguments.given
+    values = flags["recipient"] if "recipient" in given else None
+    path = flags["recipients-file"] if "recipients-file" in given else None
+    return read_recipients(values, path, "--recipient")
 
 
 # --- restore --------------------------------------------------------------------------------------
@@ -114,7 +134,7 @@ def restore_file(arguments: Arguments) -> None:
             fill(member, file, bar)
     else:
         with (
-            _checked(name, skips_hash=flags["skip-hash-check"]) as (file, hashing),
+            _checked(arguments, data_dir) as (file, hashing),
             progress_bar() as bar,
             restoring(data_dir, founding, wal_dir) as member,
         ):
@@ -125,9 +145,12 @@ def restore_file(arguments: Arguments) -> None:
 
 
 @contextmanager
-def _checked(name: str, *, skips_hash: bool) -> Iterator[tuple[BoltFile, Future[None]]]:
+def _checked(arguments: Arguments, data_dir: Path) -> Iterator[tuple[BoltFile, Future[None]]]:
     """Open a backup, and verify its hash in the background."""
-    with _open(name, "open") as file, ThreadPoolExecutor(1) as pool:
+    skips_hash = arguments.flags["skip-hash-check"]
+    # TMPDIR may be small or in memory, so an encrypted backup is decrypted on the target's volume.
+    scratch = next(folder for folder in (data_dir, *data_dir.parents) if folder.exists())
+    with open_backup(arguments, "open", scratch) as file, ThreadPoolExecutor(1) as pool:
         if not (skips_hash or file.has_sha):
             raise BoltError(NO_HASH)
         hashing = pool.submit((lambda: None) if skips_hash else file.check_sha)
@@ -220,14 +243,6 @@ def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
         raise ValueError(f'wal-dir "{wal_dir}" must not be or contain the data-dir')
 
 
-def _open(name: str, doing: str) -> BoltFile:
-    try:
-        return BoltFile(Path(name))
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise BoltError(f"{doing} {name}: {reason}") from None
-
-
 # --- hashkv ---------------------------------------------------------------------------------------
 
 
@@ -237,7 +252,7 @@ def hashkv(arguments: Arguments) -> None:
     if len(arguments.positional) != 1:
         raise ValueError(f"accepts 1 arg(s), received {len(arguments.positional)}")
     form = arguments.flags["write-out"]
-    with _open(arguments.positional[0], "stat") as file:
+    with open_backup(arguments, "stat") as file:
         found = hash_keys(file, arguments.flags["rev"])
     numbers = {
         "hash": found.hash,
@@ -267,7 +282,7 @@ def status(arguments: Arguments) -> None:
     """Run `troupectl snapshot status`."""
     if len(arguments.positional) != 1:
         raise UsageError("snapshot status requires exactly one argument")
-    with _open(arguments.positional[0], "stat") as file:
+    with open_backup(arguments, "stat") as file:
         print(shown(status_of(file), arguments.flags["write-out"]))
 
 

@@ -2,7 +2,7 @@
 
 The command uses gRPC, so it also works against etcd and proxies. The download goes to a temporary
 file, which gets its final name only when it is complete, verified and synced. Until then, any
-existing file is left intact.
+existing file is left intact. With recipients, each chunk is encrypted before it is written.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import asyncio
 import hashlib
 import os
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from trouped.cli.etcdctl.client import explain
 from trouped.cli.etcdctl.errors import CommandError
@@ -22,6 +22,7 @@ from trouped.net.client.calls import parse
 from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig
 from trouped.net.client.errors import DEADLINE_EXCEEDED, CallError
+from trouped.storage.archive.encryption import encrypting
 
 # The longest wait for data. It is long because a member copies its database before it sends the
 # first byte.
@@ -30,7 +31,11 @@ SHA_BYTES: Final = 32
 
 
 def save(
-    config: ClientConfig, path: Path, seconds: float | None, progress: Callable[[int, int], None]
+    config: ClientConfig,
+    path: Path,
+    recipients: tuple[str, ...],
+    seconds: float | None,
+    progress: Callable[[int, int], None],
 ) -> tuple[str, str]:
     """Write a backup; return the server's version and warning. Raises CommandError, OSError.
 
@@ -45,9 +50,10 @@ def save(
     part = path.with_name(path.name + ".part")
     try:
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            copy = _Copy(file, progress)
-            warning = asyncio.run(_fetch(config, copy, seconds))
-            copy.check()
+            with encrypting(file, recipients) if recipients else nullcontext(file.write) as write:
+                copy = _Copy(write, progress)
+                warning = asyncio.run(_fetch(config, copy, seconds))
+                copy.check()
             file.flush()
             os.fsync(file.fileno())
         part.rename(path)
@@ -59,9 +65,9 @@ def save(
 class _Copy:
     """Writes a snapshot's chunks to a file and verifies the SHA-256 checksum at its end."""
 
-    def __init__(self, file: IO[bytes], progress: Callable[[int, int], None]) -> None:
+    def __init__(self, write: Callable[[bytes], int], progress: Callable[[int, int], None]) -> None:
         self.version = ""
-        self._file = file
+        self._write = write
         self._digest = hashlib.sha256()
         self._last = b""
         self._left = 1
@@ -71,7 +77,8 @@ class _Copy:
     def add(self, chunk: SnapshotResponse) -> None:
         """Write one chunk. Raises OSError."""
         self._left, self.version = chunk.remaining_bytes, chunk.version or self.version
-        self._done += self._file.write(chunk.blob)
+        self._write(chunk.blob)
+        self._done += len(chunk.blob)
         data = self._last + chunk.blob
         self._digest.update(data[:-SHA_BYTES])
         self._last = data[-SHA_BYTES:]
