@@ -13,8 +13,9 @@ from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.standing import Standing
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import Mark, view_of
+from trouped.storage.archive.claims import list_bars
 from trouped.storage.archive.clock import Clock
-from trouped.storage.archive.end import check_history, find_end
+from trouped.storage.archive.end import IS_ENCRYPTED, check_history, find_end
 from trouped.storage.archive.errors import ArchiveError
 
 CHECK_MS: Final = 10_000
@@ -24,10 +25,13 @@ _ADVICE: Final = "either the leader cannot write it, or its --backup-url leads t
 class Observer:
     """Compares the archive with a follower's own history."""
 
-    def __init__(self, directory: Path, memory: Memory, clock: Clock, interval_ms: int) -> None:
+    def __init__(
+        self, directory: Path, memory: Memory, clock: Clock, interval_ms: int, encrypts: bool
+    ) -> None:
         self._directory = directory
         self._memory = memory
         self._clock = clock
+        self._encrypts = encrypts
         self._grace_ms = interval_ms + CHECK_MS // 2
         self._previous: Mark | None = None
         self._doubted_ms: int | None = None
@@ -51,6 +55,10 @@ class Observer:
         """Return what is wrong with the archive, if it stays as it is."""
         memory = self._memory
         segment = (end := find_end(bucket, memory.sequence)).segment
+        if not self._encrypts:
+            lacks_end = segment is not None and segment.header.sequence < end.sequence
+            if end.is_encrypted or (lacks_end and list_bars(bucket).plaintext):
+                raise ArchiveError(IS_ENCRYPTED)
         if segment is None:
             return f"there is no backup at this member's --backup-url; {_ADVICE}"
         head, has_advanced = segment.header, end.sequence > memory.sequence

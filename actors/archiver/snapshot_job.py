@@ -127,12 +127,14 @@ class SnapshotJob:
     def _start(self, writer: ArchiveWriter, head: Header) -> None:
         retention_ms = round(1000 * self._config.backup_retention_seconds)
         newest = self._newest.name if self._newest else ""
-        self._offset_ms = self._dating.offset_of(head)
+        recipients = self._config.backup_recipients
+        self._offset_ms = self._dating.offset_of(head) if head.recipients == recipients else None
         expiry = retention_ms, self._interval_ms, newest, self._seen_ms
+        job = Job(head.sequence, head.time_ms, self._offset_ms, *expiry, recipients)
         self._started_by, self._started_ms = writer, self._clock.steady_ms()
         self._slow_ms = self._started_ms + max(SLOW_MS, self._interval_ms)
         try:
-            self._process = self.spawn(Job(head.sequence, head.time_ms, self._offset_ms, *expiry))
+            self._process = self.spawn(job)
         except OSError as error:
             self._close_channel()
             self.failures.add(_FAILED, str(error))

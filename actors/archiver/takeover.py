@@ -23,9 +23,9 @@ from trouped.actors.archiver.memory import Memory
 from trouped.actors.archiver.standing import Standing
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import View, view_of
-from trouped.storage.archive.claims import Claim, copy_name, list_copies, make_claim
+from trouped.storage.archive.claims import Claim, copy_name, list_bars, make_claim
 from trouped.storage.archive.clock import Clock
-from trouped.storage.archive.end import WAS_SET_ASIDE, End, check_history, find_end
+from trouped.storage.archive.end import IS_ENCRYPTED, WAS_SET_ASIDE, End, check_history, find_end
 from trouped.storage.archive.errors import ArchiveError, UnreadableError
 from trouped.storage.archive.retention import Retention, make_room
 from trouped.storage.archive.review import Difference, may_share_raft_log, shares_raft_log
@@ -48,12 +48,14 @@ class Takeover:
         clock: Clock,
         retention: Retention,
         correction: Correction,
+        encrypts: bool,
     ) -> None:
         self._directory = directory
         self._memory = memory
         self._clock = clock
         self._retention = retention
         self._correction = correction
+        self._encrypts = encrypts
         self._refused: tuple[End, int] | None = None  # where claims have failed, and since when
         self._claimed: tuple[int, int] | None = None  # the last segment, and the end of the wait
         self._unreadable_ms: int | None = None
@@ -67,11 +69,13 @@ class Takeover:
     def attempt(self, bucket: Bucket, standing: Standing) -> End | None:
         """Return the end to continue from; None while `awaited` is due. Raises ArchiveError."""
         claimed, self._claimed = self._claimed, None
-        end, copies = self._find_end(bucket), list_copies(bucket)
+        end, bars = self._find_end(bucket), list_bars(bucket)
+        if (bars.plaintext or end.is_encrypted) and not self._encrypts:
+            raise ArchiveError(IS_ENCRYPTED)
         if end.segment is None:
             return end
         with view_of(self._directory) as view:
-            if barred := next(filter(view.has_session, copies), 0):
+            if barred := next(filter(view.has_session, bars.copies), 0):
                 raise ArchiveError(
                     "the destination holds another history: this member was started from a copy "
                     f"of a running cluster's data, as {copy_name(barred)} records; give it its own "

@@ -59,9 +59,10 @@ class Uploader:
             round(1000 * self._config.backup_retention_seconds),
             round(1000 * self._config.backup_snapshot_interval_seconds),
         )
+        encrypts = bool(self._config.backup_recipients)
         self._correction = Correction(actor, directory, memory)
-        self._takeover = Takeover(directory, memory, clock, retention, self._correction)
-        self._observer = Observer(directory, memory, clock, self._interval_ms)
+        self._takeover = Takeover(directory, memory, clock, retention, self._correction, encrypts)
+        self._observer = Observer(directory, memory, clock, self._interval_ms, encrypts)
         self._failures = Failures(actor, clock)
         self._bucket: Bucket | None = None
         self._writer: ArchiveWriter | None = None
@@ -275,7 +276,8 @@ class Uploader:
             self._correction.reset()
         elif self._memory.dating.offset_of(end.head) is None or self._inherited is None:
             self._inherited = end.head
-        return ArchiveWriter(bucket, self._directory, standing.cluster_id, end, self._memory.dating)
+        dating, recipients = self._memory.dating, self._config.backup_recipients
+        return ArchiveWriter(bucket, self._directory, standing.cluster_id, end, dating, recipients)
 
     def _is_compacted(self, writer: ArchiveWriter, standing: Standing) -> bool:
         """Return whether pruning is waiting for revisions that are not archived yet."""
@@ -328,6 +330,11 @@ class Uploader:
                 last_archived_revision=previous.end.revision,
                 next_revision=revision,
             )
+        elif previous is not None and appended.head.chain != previous.chain:
+            reason = "the recipients have changed"
+            if appended.head.recipients == previous.recipients:
+                reason = "this member lacks the secret to compare its data with the last segment"
+            log.info("starting a new chain", reason=reason, recipients=appended.head.recipients)
         if appended.step_ms:
             log.warning("the clock was stepped", seconds=appended.step_ms / 1000, revision=revision)
 

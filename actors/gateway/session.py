@@ -25,6 +25,8 @@ from trouped.environment import env
 
 OPENING_SECONDS: Final = 0.2
 """The interval between attempts to open the session."""
+SECRET_BYTES: Final = 32
+"""The length of the secret for the digests of an encrypted backup (storage/archive/digests.py)."""
 
 
 class Session:
@@ -42,6 +44,8 @@ class Session:
         self._status = resources.status
         self._id = resources.session_id
         self._slot = resources.slot
+        is_encrypted = resources.actor.context.config.backup_recipients
+        self._secret = [env.random_bytes(SECRET_BYTES).hex()] if is_encrypted else []
         self._applier = ProcessState(resources.actor.shm, "applier")
         self._reader = local.reader
         self._proposals = local.proposals
@@ -73,7 +77,8 @@ class Session:
         leader_index = PeerStatus(self._actor.shm).index_of(self._status.leader)
         if applied_index >= min(self._proposed_after_index, leader_index):
             self._proposed_after_index = leader_index
-            self._proposals.open_session(msgpack.packb((self._status.member_id, self._slot)))
+            opening = (self._status.member_id, self._slot, *self._secret)
+            self._proposals.open_session(msgpack.packb(opening))
 
     def _opened(self) -> None:
         if self._proposals.open or self._proposals.stopped:

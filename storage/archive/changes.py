@@ -19,7 +19,7 @@ from trouped.storage.archive.segment import SEGMENT_BYTES_MAX, Batch, Header, Po
 from trouped.storage.db.database import open_current
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.queries import Queries
-from trouped.storage.db.schema import signed, unsigned
+from trouped.storage.db.schema import has_table, signed, unsigned
 from trouped.storage.db.store import load_conf_state, meta
 from trouped.storage.db.zero_tails import VALUE
 
@@ -109,6 +109,20 @@ class View:
             (self.session_place(session),),
         )
         return Position(*opened), Position(*following[0]) if following else None
+
+    def secret(self, session: int) -> bytes:
+        """Return the secret with which a session was opened; empty if the member has none."""
+        if not has_table(self._queries.execute, "journal_secrets"):
+            return b""
+        statement = "SELECT CAST(secret AS BLOB) FROM journal_secrets WHERE session = ?"
+        return self._queries.execute(statement, (signed(session),)).get or b""
+
+    def secret_session(self) -> int:
+        """Return the newest session whose secret the member has; 0 if there is none."""
+        if not has_table(self._queries.execute, "journal_secrets"):
+            return 0
+        statement = "SELECT session FROM journal_secrets ORDER BY place DESC LIMIT 1"
+        return unsigned(self._queries.execute(statement).get or 0)
 
     def voters(self) -> set[int]:
         """Return the IDs of the voting members."""

@@ -9,6 +9,10 @@ A former leader may answer its successor's claim, so an answer only means "not n
 claimant's history has closed all sessions that are open in the writer's, the two are different
 clusters. The writer then records the claimant's session in `copies/`, which bars that history from
 the archive for good.
+
+Releases up to 0.7 would take a first encrypted segment for damage, and go on in plain form. They
+obey `copies/`, so a writer bars its own history there before it encrypts. A second object, which
+they ignore, tells later releases that this bar applies only to members without recipients.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ from trouped.storage.archive.errors import DamagedError, NameTakenError
 
 CLAIMS: Final = "claims"
 COPIES: Final = "copies"
+_ENCRYPTED: Final = ".encrypted"
 
 
 class Claim(NamedTuple):
@@ -33,6 +38,15 @@ class Claim(NamedTuple):
     session: int = 0
     """The newest session of the claimant's cluster."""
     open_sessions: Sequence[int] = ()
+
+
+class Bars(NamedTuple):
+    """The members that must not continue the archive."""
+
+    copies: Sequence[int]
+    """Those whose history has one of these sessions."""
+    plaintext: bool
+    """Whether those without recipients are barred."""
 
 
 def claim_name(sequence: int) -> str:
@@ -73,7 +87,16 @@ def bar_copy(bucket: Bucket, session: int) -> None:
         bucket.create(copy_name(session), [b"1\n"])
 
 
-def list_copies(bucket: Bucket) -> list[int]:
-    """Return the sessions that are barred. Raises ArchiveError."""
-    found = (re.fullmatch(rf"{COPIES}/([0-9a-f]{{16}})", name) for name in bucket.names(COPIES))
-    return [int(one[1], 16) for one in found if one]
+def bar_plaintext(bucket: Bucket, session: int) -> None:
+    """Bar the members of a history that would not encrypt. Raises ArchiveError."""
+    with suppress(NameTakenError):
+        bucket.create(copy_name(session) + _ENCRYPTED, [b"1\n"])
+    bar_copy(bucket, session)
+
+
+def list_bars(bucket: Bucket) -> Bars:
+    """Return what `copies/` bars. Raises ArchiveError."""
+    pattern = rf"{COPIES}/([0-9a-f]{{16}})({re.escape(_ENCRYPTED)})?"
+    found = [one for name in bucket.names(COPIES) if (one := re.fullmatch(pattern, name))]
+    encrypted = {int(one[1], 16) for one in found if one[2]}
+    return Bars(sorted({int(one[1], 16) for one in found} - encrypted), bool(encrypted))

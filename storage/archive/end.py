@@ -8,6 +8,7 @@ from typing import Final
 from trouped.base.records import frozen
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import View
+from trouped.storage.archive.digests import form_of, has_last_row
 from trouped.storage.archive.errors import ArchiveError, DamagedError, UnreadableError
 from trouped.storage.archive.segment import (
     Header,
@@ -22,6 +23,10 @@ from trouped.storage.archive.snapshots import Snapshot, list_snapshots
 
 DAMAGED_SEGMENTS_MAX: Final = 100
 WAS_SET_ASIDE: Final = "a majority has set the end of the backup aside"
+IS_ENCRYPTED: Final = (
+    "the backup is encrypted, but this member has no --backup-recipient; give it the recipients, "
+    "or give all members a new --backup-url to turn encryption off"
+)
 
 
 @frozen
@@ -39,6 +44,12 @@ class End:
     def head(self) -> Header | None:
         """The header of the last intact segment; None if the archive is new."""
         return self.segment.header if self.segment else None
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the last intact segment or the newest snapshot is encrypted."""
+        head, snapshot = self.head, self.snapshot
+        return bool((head and head.recipients) or (snapshot and snapshot.is_encrypted))
 
 
 def find_end(bucket: Bucket, known: int = 0, *, skips_unreadable: bool = False) -> End:
@@ -95,12 +106,16 @@ def check_history(view: View, cluster_id: int, segment: Segment) -> None:
 def _has_forked(view: View, segment: Segment) -> bool:
     """Return whether a member that has reached a segment's end got there by another way.
 
-    A copy opens a session when it starts, which shows the fork even after its rows are pruned.
+    A copy opens a session when it starts, which shows the fork even after its rows are pruned,
+    and to a member that lacks the secret of the digests.
     """
     head = segment.header
     if view.has_newer_session(head.session, head.end):
         return True
-    if view.last_row_crc(head.end.revision) not in (None, head.last_row_crc):
+    if (form := form_of(view, head)) is None:
+        return False
+    if not has_last_row(view, head, form):
         return True
-    archived = [event for batch in segment.batches() for event in batch.revisions.events]
-    return view.events(head.start, head.end) not in (None, archived)
+    _, archived = form.archived(segment)
+    events = view.events(head.start, head.end)
+    return events is not None and form.events(head.start, events) != archived

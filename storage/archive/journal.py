@@ -10,7 +10,8 @@ the position after which it is complete.
 
 The store also remembers the IDs of past gateway sessions, which are random and replicated, and the
 positions at which they were opened. They let a member recognise its cluster's archive, however
-often the cluster has restarted since.
+often the cluster has restarted since. A member that encrypts its backup opens each session with a
+random secret, which the store keeps for digests.py. Releases up to 0.7 ignore it.
 """
 
 from __future__ import annotations
@@ -53,6 +54,15 @@ ALTER TABLE journal_sessions ADD COLUMN raft_index INTEGER NOT NULL DEFAULT 0;
 _ADD_SESSION: Final = """
 INSERT OR IGNORE INTO journal_sessions (id, revision, raft_index)
 SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM sessions WHERE id = ?1)
+"""
+_CREATE_SECRETS: Final = """
+CREATE TABLE IF NOT EXISTS journal_secrets (
+    place INTEGER PRIMARY KEY, session INTEGER NOT NULL UNIQUE, secret TEXT NOT NULL
+)
+"""
+_ADD_SECRET: Final = """
+INSERT OR IGNORE INTO journal_secrets (session, secret) VALUES (?, ?);
+DELETE FROM journal_secrets WHERE place <= (SELECT max(place) FROM journal_secrets) - ?
 """
 _RESTART: Final = """
 DELETE FROM journal;
@@ -124,6 +134,9 @@ class JournaledStore(SqliteStore):
         """Implement `Store.save_session`."""
         position = self._progress.revision, self._progress.applied_index
         self.execute(_ADD_SESSION, (signed(session.id), *position))
+        if session.secret and not session.highest:  # it is saved again after each request
+            self.execute(_CREATE_SECRETS)
+            self.execute(_ADD_SECRET, (signed(session.id), session.secret, SESSIONS_KEPT))
         super().save_session(session)
         self.execute(
             "DELETE FROM journal_sessions "

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from trouped.kv.store import SUB_BITS
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import LAST_INDEX, View, view_of
+from trouped.storage.archive.digests import form_of, has_last_row
 from trouped.storage.archive.errors import DamagedError
 from trouped.storage.archive.segment import Header, Segment, read_segment
 from trouped.storage.archive.set_aside import list_tails
@@ -73,23 +75,28 @@ def has_applied(view: View, header: Header) -> bool:
 
 
 def find_difference(view: View, segment: Segment) -> Difference | None:
-    """Compare a segment with what a member has kept of that history. Raises DamagedError."""
+    """Compare a segment with what a member has kept of that history. Raises DamagedError.
+
+    A member that lacks the secret of the digests has, in effect, kept no rows or events.
+    """
     header = segment.header
     if not has_applied(view, header):
         return None
-    changes = [batch.revisions for batch in segment.batches()]
-    archived = {row.id: row for part in changes for row in part.rows}
-    with closing(view.rows(header.start.revision, header.end.revision)) as rows:
-        other = next((row for row in rows if archived.pop(row.id, None) != row), None)
-    wrong = {row.revision for row in archived.values() if row.revision > view.pruned_to}
-    if other is not None:
-        wrong.add(other.revision)
+    wrong: set[int] = set()
     late: set[int] = set()
-    if (events := view.events(header.start, header.end)) is not None:
-        unequal = set(events) ^ {event for part in changes for event in part.events}
-        late = {revision for revision, *_ in unequal}
-    has_last_row = view.last_row_crc(header.end.revision) in (None, header.last_row_crc)
-    if not has_last_row or view.has_newer_session(header.session, header.end):
+    if form := form_of(view, header):
+        archived, archived_events = form.archived(segment)
+        with closing(view.rows(header.start.revision, header.end.revision)) as rows:
+            other = next((row for row in rows if archived.pop(row.id, None) != form.row(row)), None)
+        wrong = {row >> SUB_BITS for row in archived if row >> SUB_BITS > view.pruned_to}
+        if other is not None:
+            wrong.add(other.revision)
+        if (events := view.events(header.start, header.end)) is not None:
+            own: list[Any] = form.events(header.start, events)
+            late = {revision for revision, *_ in set(own) ^ set(archived_events)}
+        if not has_last_row(view, header, form):
+            wrong.add(header.end.revision)
+    if view.has_newer_session(header.session, header.end):
         wrong.add(header.end.revision)
     if not (wrong or late):
         return None

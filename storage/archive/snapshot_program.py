@@ -19,7 +19,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from trouped.storage.archive.clock import Clock
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.retention import Retention, expire
 from trouped.storage.archive.segment import Header, Position, read_segment
-from trouped.storage.archive.snapshots import Snapshot, compress, parse_snapshot
+from trouped.storage.archive.snapshots import Snapshot, compress, parse_snapshot, upload
 from trouped.storage.archive.urls import open_bucket
 from trouped.storage.bolt.dump import exporting
 from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
@@ -57,6 +57,8 @@ class Job(NamedTuple):
     """The name of the newest snapshot, if there is one."""
     newest_seen_ms: int = 0
     """A steady time at which that snapshot existed."""
+    recipients: Sequence[str] = ()
+    """The member's own, because the destination cannot be trusted to name them."""
 
 
 def _end_process(reason: str) -> None:
@@ -104,7 +106,9 @@ class SnapshotProgram:
 
     def add_snapshot(self, offset_ms: int) -> Snapshot:
         """Upload a snapshot of the database."""
-        head = self._read_head()
+        head, recipients = self._read_head(), tuple(self._job.recipients)
+        if head.recipients != recipients:
+            raise ArchiveError("the chain has other recipients than this member")
         headroom = Headroom(self._directory, self._raft_log)
         with (
             _giving_way(headroom, self._abort),
@@ -118,12 +122,14 @@ class SnapshotProgram:
                 transaction.close()
                 file.seek(0)
                 chunks = iter(partial(file.read, CHUNK_BYTES), b"")
-            time_ms = self._clock.steady_ms() + offset_ms
-            snapshot = Snapshot(head.sequence, head.chain, Position(*position), max(0, time_ms))
+            time_ms = max(0, self._clock.steady_ms() + offset_ms)
+            snapshot = Snapshot(
+                head.sequence, head.chain, Position(*position), time_ms, bool(recipients)
+            )
             try:
                 self._await_confirmation(snapshot.position.raft_index)
                 self._read_head()  # the export may have taken minutes
-                self._bucket.create(snapshot.name, self._while_parent_lives(chunks))
+                upload(self._bucket, snapshot, self._while_parent_lives(chunks), recipients)
             finally:
                 free_gradually(file.fileno(), until=headroom.is_exhausted)
         return snapshot

@@ -17,12 +17,14 @@ from trouped.base.records import frozen
 from trouped.kv.replay import Revisions
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.changes import LAST_INDEX, GapError, Mark, View, view_of
-from trouped.storage.archive.claims import bar_copy, read_claim
+from trouped.storage.archive.claims import bar_copy, bar_plaintext, read_claim
 from trouped.storage.archive.dating import Dating
+from trouped.storage.archive.digests import KeyedForm, form_of
 from trouped.storage.archive.end import WAS_SET_ASIDE, End
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.archive.segment import (
     Batch,
+    Digests,
     Header,
     Position,
     encode_segment,
@@ -59,6 +61,7 @@ class _Draft:
     header: Header
     batches: Sequence[Batch]
     gap: str
+    digests: Digests | None
     read_at: Mark
 
 
@@ -66,13 +69,20 @@ class ArchiveWriter:
     """Continues an archive from its last segment. After any ArchiveError, create a new writer."""
 
     def __init__(
-        self, bucket: Bucket, directory: Path, cluster_id: int, end: End, dating: Dating
+        self,
+        bucket: Bucket,
+        directory: Path,
+        cluster_id: int,
+        end: End,
+        dating: Dating,
+        recipients: tuple[str, ...],
     ) -> None:
         """Continue from an end that has passed `check_history`. Raises ArchiveError."""
         self._bucket = bucket
         self._directory = directory
         self._cluster_id = cluster_id
         self._dating = dating
+        self._recipients = recipients
         self._identity = bucket.identity()
         self._sequence, self._damage = end.sequence, end.damage
         self._head_bytes = 0
@@ -126,7 +136,7 @@ class ArchiveWriter:
         """
         draft, previous = self._draft or self._read_draft(marks), self.head
         header, read_at = draft.header, draft.read_at
-        is_news = draft.batches or draft.gap or self._is_claimed
+        is_news = draft.batches or header.chain == header.sequence or self._is_claimed
         is_news = is_news or self._dating.needs_segment(previous)
         if previous and not is_news and header.session == previous.session:
             self._draft = None
@@ -141,13 +151,26 @@ class ArchiveWriter:
         self._draft = None
         is_behind = header.end < read_at.position
         complete_ms = header.time_ms if is_behind else read_at.time_ms
-        head, step_ms = self._upload(header, draft.batches)
+        head, step_ms = self._upload(header, draft.batches, draft.digests)
         return Appended(head, self._head_bytes, is_behind, complete_ms, draft.gap, step_ms)
 
     def _read_draft(self, marks: Sequence[Mark]) -> _Draft:
         with view_of(self._directory) as view:
             newest = Mark(view.position, self._dating.clock.steady_ms())
-            return _Draft(*self._next_segment(view, [*marks, newest]), newest)
+            header, batches, gap = self._next_segment(view, [*marks, newest])
+            if not self._recipients:
+                return _Draft(header, batches, gap, None, newest)
+            session = view.secret_session()
+            secret = view.secret(session)
+        crc, digests = 0, None
+        if secret:  # a database that came from a peer of release 0.7 has none
+            form = KeyedForm(secret)
+            crc = form.last_row(header.end.revision, header.last_row_crc)
+            digests = form.digests(header.start, batches)
+        header = header._replace(
+            last_row_crc=crc, recipients=self._recipients, secret_session=session
+        )
+        return _Draft(header, batches, gap, digests, newest)
 
     def _answer_claim(self, draft: _Draft) -> None:
         """Write an empty segment before the draft, so that a copy cannot use the wait."""
@@ -157,17 +180,23 @@ class ArchiveWriter:
         time_ms = (draft.batches[0] if draft.batches else header).time_ms
         self._upload(head._replace(sequence=header.sequence, time_ms=time_ms, start=head.end), ())
         sequence = header.sequence + 1
-        header = header._replace(sequence=sequence, chain=sequence if draft.gap else header.chain)
-        self._draft = replace(draft, header=header)
+        chain = sequence if header.chain == header.sequence else header.chain
+        self._draft = replace(draft, header=header._replace(sequence=sequence, chain=chain))
 
-    def _upload(self, header: Header, batches: Sequence[Batch]) -> tuple[Header, int]:
+    def _upload(
+        self, header: Header, batches: Sequence[Batch], digests: Digests | None = None
+    ) -> tuple[Header, int]:
         """Date and store a segment. Return its header, and the step of the clock before it."""
         self._check_destination()
+        if header.recipients and not (self.head and self.head.recipients):
+            # A member of an older release must know the session of the head to continue from it.
+            for session in sorted({header.session, (self.head or header).session}):
+                bar_plaintext(self._bucket, session)
         header, batches, record = self._dating.date(self.head, header, batches)
         if record is not None:
             with suppress(NameTakenError):  # by an earlier attempt
                 self._bucket.create(record.name, [b"1\n"])
-        data = encode_segment(header, batches)
+        data = encode_segment(header, batches, digests)
         self._bucket.create(segment_name(header.sequence), [data])
         self.head, self._sequence, self._head_bytes = header, header.sequence, len(data)
         self._damage, self._is_claimed = "", False
@@ -186,7 +215,7 @@ class ArchiveWriter:
             except GapError as error:
                 gap = str(error)
             else:
-                start, chain = head.end, head.chain
+                start, chain = head.end, head.chain if self._may_extend(view, head) else chain
                 if not batches and view.compact_revision != head.compact_revision:
                     compaction = Revisions(end.revision, compact_revision=view.compact_revision)
                     batches = [Batch(time_ms, compaction, ())]
@@ -194,6 +223,11 @@ class ArchiveWriter:
         crc = view.last_row_crc(end.revision) or 0
         source = (view.compact_revision, self._cluster_id, view.session, crc)
         return Header(sequence, chain, time_ms, *source, start, end), batches, gap
+
+    def _may_extend(self, view: View, head: Header) -> bool:
+        """Return whether the head's chain goes on. If not, the next starts where it ends."""
+        is_own = self._dating.offset_of(head) is not None
+        return head.recipients == self._recipients and (is_own or form_of(view, head) is not None)
 
     def _check_destination(self) -> None:
         """Raise ArchiveError if segments written now could be lost, or spoil another archive."""

@@ -247,12 +247,12 @@ class Proposals:
         self._idle_since = None
         self.txns += ops.count(Op.TXN)
 
-    def open_session(self, member_id_and_slot: bytes) -> None:
+    def open_session(self, request: bytes) -> None:
         """Propose the request that opens this gateway's session in the state machine.
 
         The caller sets `self.open` once that request has been applied.
         """
-        batch = encode_batch(self.session, 0, 0, bytes([Op.OPEN_SESSION]), [member_id_and_slot])
+        batch = encode_batch(self.session, 0, 0, bytes([Op.OPEN_SESSION]), [request])
         self._send(Propose(self.session, 0, 1, batch))
 
     def check(self, results: Sequence[Any]) -> None:

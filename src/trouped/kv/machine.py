@@ -345,8 +345,9 @@ class Machine:
     def _open_session(self, batch: Batch, position: int) -> Result:
         if batch.ops[position] != Op.OPEN_SESSION:
             return CLOSED
-        member_id, slot = msgpack.unpackb(batch.requests[position])[:2]
-        opened = self._sessions.open(batch.session, member_id, slot)
+        member_id, slot, *optional = msgpack.unpackb(batch.requests[position])
+        secret = optional[0] if optional and isinstance(optional[0], str) else ""
+        opened = self._sessions.open(batch.session, member_id, slot, secret)
         return self.progress.revision if opened else CLOSED
 
     # --- requests ---------------------------------------------------------------------------------

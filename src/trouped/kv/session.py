@@ -52,7 +52,7 @@ class Sessions:
         self.open_sessions = {key: one for key, one in sessions.items() if not one.closed}
         """The open sessions by id."""
 
-    def open(self, session_id: int, member_id: int, slot: int) -> bool:
+    def open(self, session_id: int, member_id: int, slot: int, secret: str = "") -> bool:
         """Open a session, and close all earlier sessions of the same gateway.
 
         `slot` is the number of the gateway within its member. Returns False if a session with this
@@ -70,7 +70,7 @@ class Sessions:
             self._forget(session.id)
         for session in earlier:
             self._close(session)
-        session = self._sessions[session_id] = Session(session_id, member_id, slot)
+        session = self._sessions[session_id] = Session(session_id, member_id, slot, secret=secret)
         self.open_sessions[session_id] = session
         self._store.save_session(session)
         return True

@@ -126,7 +126,8 @@ class Session:
 
     `slot` is the number of the gateway within its member. `mark` is the low-water mark: all
     requests with lower ids have been answered. `highest` is the highest request id applied. Neither
-    `mark` nor `highest` ever decreases, and a closed session is never reopened.
+    `mark` nor `highest` ever decreases, and a closed session is never reopened. `secret`
+    is not part of the replicated state: only a backup's journal stores it.
     """
 
     id: int
@@ -135,6 +136,7 @@ class Session:
     mark: int = 0
     highest: int = 0
     closed: bool = False
+    secret: str = ""
 
 
 @frozen

@@ -30,6 +30,11 @@ from trouped.storage.maintenance.compaction import prune_slice
 CLUSTER_ID = 0xC1
 
 
+def opening(member_id, recipients):
+    """Return the request with which a member's first gateway opens its session."""
+    return msgpack.packb((member_id, 0, *[os.urandom(32).hex()] * bool(recipients)))
+
+
 def state_of(directory):
     """Return a database's keys, its leases as {id: TTL}, and its user names."""
     with closing(open_current(directory)[1]) as connection:
@@ -51,9 +56,9 @@ def restored(bucket, scratch, *, now_ms=0, report=lambda _: None, identities=Non
 class Source:
     """A one-member cluster without Raft."""
 
-    def __init__(self, directory, bucket, clock=None):
+    def __init__(self, directory, bucket, clock=None, recipients=()):
         self.directory, self.bucket, self.clock = directory, bucket, clock or Clock()
-        self.dating = Dating(self.clock)
+        self.dating, self.recipients = Dating(self.clock), recipients
         self.store = None
         self.reopen()
         self.open_session()
@@ -67,7 +72,7 @@ class Source:
 
     def open_session(self):
         """Apply the first request of a restarted gateway."""
-        self.apply(Op.OPEN_SESSION, msgpack.packb((1, 0)), session=random.getrandbits(63) | 1)
+        self.apply(Op.OPEN_SESSION, opening(1, self.recipients), session=random.getrandbits(63) | 1)
 
     def apply(self, op, *requests, session=0):
         """Apply requests of one kind in one Raft entry, and return the revision."""
@@ -95,7 +100,9 @@ class Source:
         if end.segment is not None:
             with view_of(self.directory) as view:
                 check_history(view, CLUSTER_ID, end.segment)
-        return ArchiveWriter(self.bucket, self.directory, CLUSTER_ID, end, self.dating)
+        return ArchiveWriter(
+            self.bucket, self.directory, CLUSTER_ID, end, self.dating, self.recipients
+        )
 
     def archive(self, marks=()):
         """Archive all changes with a new writer, and return the outcome of its last append."""
@@ -107,7 +114,12 @@ class Source:
     def snapshot(self, head=None):
         """Add a snapshot. Changes since the last segment are left unarchived."""
         head = head or self.writer().head or self.archive().head
-        job = Job(head.sequence, head.time_ms, self.dating.offset_of(head) or 0)
+        job = Job(
+            head.sequence,
+            head.time_ms,
+            self.dating.offset_of(head) or 0,
+            recipients=self.recipients,
+        )
         program = SnapshotProgram(
             self.bucket,
             self.directory,

@@ -13,10 +13,8 @@ from bisect import bisect_right
 from collections import Counter
 from types import SimpleNamespace
 
-import msgpack
-
 from tests.support.backup.fakes import SECOND, FakeClock, MemoryBucket, Time
-from tests.support.backup.source import CLUSTER_ID, restored, state_of
+from tests.support.backup.source import CLUSTER_ID, opening, restored, state_of
 from trouped.actors.archiver.memory import FILE_NAME, Memory
 from trouped.actors.archiver.snapshot_job import SnapshotJob
 from trouped.actors.archiver.standing import Standing
@@ -46,6 +44,7 @@ class World:
             backup_interval_seconds=1,
             backup_snapshot_interval_seconds=snapshot_seconds,
             backup_retention_seconds=retention_seconds,
+            backup_recipients=(),
             follow=(),
         )
         self.clusters = []
@@ -209,7 +208,8 @@ class Member:
         if self.machine is None:
             self.open()
         session = self.world.chance.getrandbits(63) | 1
-        self.cluster.apply(Op.OPEN_SESSION, msgpack.packb((self.id, 0)), session)
+        recipients = self.actor.context.config.backup_recipients
+        self.cluster.apply(Op.OPEN_SESSION, opening(self.id, recipients), session)
         directory = self.folder / "db"
         self.memory = Memory(self.folder, self.world.config.backup_url, self.clock)
         self.snapshots = InlineSnapshotJob(self, directory)

@@ -224,6 +224,8 @@ def _backup(name: str, backup: Backup) -> Iterator[Finding]:
     if lag < allowed:
         effect = "The backup is at risk"
     if backup.get("error"):
+        if "--backup-recipient" in backup["error"]:
+            remedy = f"Restart {name} with the recipients that `troupectl backup list` names."
         cause = f'{name}\'s archiver reports "{backup["failure"]}": {backup["error"]}'
         yield Finding(Kind.BACKUP_FAILING, severity, name, "backup fails", effect, cause, remedy)
     elif lag >= allowed:
