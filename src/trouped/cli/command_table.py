@@ -220,7 +220,6 @@ _POINT_IN_TIME: Final = (
     Option("to-revision", "uint", 0, "the revision (default: the newest)"),
     Option("to-time", "string", "", "the last state at this time, as in 2026-01-31T12:00:00Z"),
 )
-_IDENTITY: Final = Option("identity", "string", "", "decrypt with the private keys in this file")
 _snapshot = partial(Command, abbreviates=True, counts_arguments=False)
 _BACKUPS: Final = (
     _snapshot("snapshot save", "FILE", "save a backup of a running member",
