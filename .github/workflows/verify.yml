@@ -33,8 +33,8 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           sudo apt-get update
-          sudo apt-get install -y caddy etcd-client haproxy libnss3-tools nginx postgresql \
-            prometheus spin strace
+          sudo apt-get install -y age caddy etcd-client haproxy libnss3-tools nginx postgresql \
+            prometheus spin strace zstd
           gh release download v3.7.1 -R etcd-io/etcd -p '*-linux-amd64.tar.gz' -O - |
             tar xz -C "$RUNNER_TEMP" --strip-components=1
           make install

@@ -13,6 +13,7 @@ from tests.support.image.engine import why_no_engine
 from tests.support.packaging.environment import NEWEST_PYTHON
 
 PROGRAMS: Final = {
+    "age": "apt install age",
     "caddy": "apt install caddy",
     "cc": "apt install gcc",
     "chromium": "apt install chromium",
@@ -35,6 +36,7 @@ PROGRAMS: Final = {
     "spin": "apt install spin",
     "strace": "apt install strace",
     "weed": "install seaweedfs from conda-forge",
+    "zstd": "apt install zstd",
 }
 
 

@@ -44,8 +44,10 @@ def metric(member, name):
 
 
 @pytest.mark.slow
-def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(
+    tmp_path, url, bucket, keys
+):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-interval=100ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         (member,) = cluster.members
         client = cluster.client(member)
@@ -64,7 +66,7 @@ def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(tmp_pa
             *("backup", "restore", url, f"--to-time={before}", f"--data-dir={member.data_dir}"),
             *("--name=m1", f"--initial-cluster=m1={member.peer_url}"),
             f"--initial-advertise-peer-urls={member.peer_url}",
-            *("--bump-revision=1000", "--mark-compacted"),
+            *("--bump-revision=1000", "--mark-compacted", *keys.reader_flags),
         )
         assert done.stdout.startswith(f"Restored revision {revision} of "), done.stderr
         member.start()
@@ -75,8 +77,8 @@ def test_member_restored_to_a_time_serves_and_keeps_out_of_the_old_backup(tmp_pa
 
 
 @pytest.mark.long
-def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket, keys):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-interval=100ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         (member,) = cluster.members
         client = cluster.client(member)
@@ -96,8 +98,8 @@ def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket):
 
 
 @pytest.mark.slow
-def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-interval=100ms"]
+def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, bucket, keys):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-interval=100ms"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         (member,) = cluster.members
         client = cluster.client(member)
@@ -110,7 +112,8 @@ def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, b
             copy.client(copy.members[0]).put(b"rehearsal", b"")
             cluster.wait_for(lambda: "its own --backup-url" in copy.members[0].log, "the refusal")
         wait_archived(cluster, bucket, client.put(b"production", b""))
-        assert troupectl("backup", "export", url).stdout.split() == ["production", "shared"]
+        exported = troupectl("backup", "export", url, *keys.reader_flags)
+        assert exported.stdout.split() == ["production", "shared"]
 
         shutil.rmtree(tmp_path / "archive/partial")
         (tmp_path / "archive/partial").touch()  # no object can be written
@@ -124,8 +127,8 @@ def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, b
 
 @pytest.mark.slow
 @pytest.mark.alone  # the upload has a few seconds
-def test_stop_archives_writes_that_no_peer_is_left_to_confirm(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-interval=1h"]
+def test_stop_archives_writes_that_no_peer_is_left_to_confirm(tmp_path, url, bucket, keys):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-interval=1h"]
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
         leader = cluster.leader()
@@ -138,18 +141,24 @@ def test_stop_archives_writes_that_no_peer_is_left_to_confirm(tmp_path, url, buc
 
 
 @pytest.mark.long
-def test_old_objects_expire(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s", "--backup-retention=1ms"]
+@pytest.mark.parametrize("keys", ["plain", "encrypted"], indirect=True)  # CI runs both
+def test_old_objects_expire(tmp_path, url, bucket, keys):
+    flags = [
+        *keys.member_flags,
+        f"--backup-url={url}",
+        "--backup-snapshot-interval=1s",
+        "--backup-retention=1ms",
+    ]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         wait_archived(cluster, bucket)
         first = list_snapshots(bucket)[0]
         cluster.wait_for(lambda: first not in list_snapshots(bucket), "expiry")
-    assert troupectl("backup", "verify", url).returncode == 0
+    assert troupectl("backup", "verify", url, *keys.reader_flags).returncode == 0
 
 
 @pytest.mark.slow
-def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
-    flags = [f"--backup-url={url}", "--backup-snapshot-interval=1s"]
+def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket, keys):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-snapshot-interval=1s"]
     with Cluster(tmp_path / "cluster", 1, flags=flags) as cluster:
         (member,) = cluster.members
         cluster.wait_for(lambda: len(list_snapshots(bucket)) > 1, "two snapshots")
@@ -161,12 +170,12 @@ def test_objects_expire_while_nothing_can_be_written(tmp_path, url, bucket):
         member.start()
 
         cluster.wait_for(lambda: len(list_snapshots(bucket)) == 1, "expiry")
-    assert troupectl("backup", "verify", url).returncode == 0
+    assert troupectl("backup", "verify", url, *keys.reader_flags).returncode == 0
 
 
 @pytest.mark.slow
-def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, figure):
-    flags = [f"--backup-url={url}", "--backup-snapshot-interval=5s"]
+def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, keys, figure):
+    flags = [*keys.member_flags, f"--backup-url={url}", "--backup-snapshot-interval=5s"]
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
         with Load(cluster) as load:
@@ -177,13 +186,16 @@ def test_restores_equal_the_source_under_load_and_kills(tmp_path, url, bucket, f
             wait_archived(cluster, bucket, load.acknowledged[-1][1])  # the backup has gone on
             load.wait_for_samples(50)
             destroy(cluster)
-    assert troupectl("backup", "verify", url).returncode == 0
-    check_restores(bucket, load, tmp_path, figure)
+    assert troupectl("backup", "verify", url, *keys.reader_flags).returncode == 0
+    check_restores(bucket, keys, load, tmp_path, figure)
 
 
 @pytest.mark.slow
-def test_a_small_temporary_directory_is_not_taken_for_damage(tmp_path, url, bucket, monkeypatch):
-    with Cluster(tmp_path / "cluster", size=1, flags=[f"--backup-url={url}"]) as cluster:
+def test_a_small_temporary_directory_is_not_taken_for_damage(
+    tmp_path, url, bucket, keys, monkeypatch
+):
+    flags = [*keys.member_flags, f"--backup-url={url}"]
+    with Cluster(tmp_path / "cluster", size=1, flags=flags) as cluster:
         for number in range(4):
             revision = cluster.client(cluster.leader()).put(b"%d" % number, bytes(1_000_000))
         wait_archived(cluster, bucket, revision)
@@ -191,7 +203,7 @@ def test_a_small_temporary_directory_is_not_taken_for_damage(tmp_path, url, buck
     for size in (8 << 10, 100 << 10, 2 << 20):
         with tmpfs(tmp_path / str(size), size) as small:
             monkeypatch.setenv("TMPDIR", str(small))
-            done = troupectl("backup", "verify", url)
+            done = troupectl("backup", "verify", url, *keys.reader_flags)
 
         assert (done.returncode, done.stdout) == (3, ""), done.stderr
         assert "Set TMPDIR" in done.stderr

@@ -24,7 +24,6 @@ from tests.support.backup.s3 import (
     SECRET,
     create_bucket,
     proxy_to,
-    s3_environment,
     seaweedfs,
 )
 from tests.support.cluster import Cluster
@@ -38,19 +37,6 @@ s3 = pytest.importorskip("trouped.storage.archive.s3", reason="needs the extra t
 pytestmark = pytest.mark.e2e
 URL = f"s3://{BUCKET}/cluster one"
 OUTAGE_SECONDS = effort.scaled(60)
-
-
-@pytest.fixture
-def confine(monkeypatch):
-    """Points this process and its children at one loopback port."""
-
-    def to(port):
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            monkeypatch.delenv(name)
-        for name, value in s3_environment(port).items():
-            monkeypatch.setenv(name, value)
-
-    return to
 
 
 @pytest.fixture
@@ -112,11 +98,11 @@ def test_objects_of_any_size_are_created_only_once(proxy):
 
 @pytest.mark.slow
 def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
-    tmp_path, proxy, monkeypatch, figure
+    tmp_path, proxy, keys, monkeypatch, figure
 ):
     monkeypatch.setattr(s3, "PAGE_NAMES", 7)
     bucket = open_bucket(URL)
-    flags = [f"--backup-url={URL}", "--backup-snapshot-interval=10s"]
+    flags = [*keys.member_flags, f"--backup-url={URL}", "--backup-snapshot-interval=10s"]
     with Cluster(tmp_path / "cluster", flags=flags) as cluster:
         wait_archived(cluster, bucket)
         with Load(cluster) as load:
@@ -132,13 +118,13 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             load.archived = restorable_revision(bucket)
             load.wait_for_samples(100)
             destroy(cluster)
-    check_restores(bucket, load, tmp_path, figure, effort.scaled(50, "restores"))
+    check_restores(bucket, keys, load, tmp_path, figure, effort.scaled(50, "restores"))
     assert proxy.continued_listings
-    assert troupectl("backup", "verify", URL).returncode == 0
-    check_damage(bucket, tmp_path / "restored")
+    assert troupectl("backup", "verify", URL, *keys.reader_flags).returncode == 0
+    check_damage(bucket, keys, tmp_path / "restored")
 
 
-def check_damage(bucket, data_dir):
+def check_damage(bucket, keys, data_dir):
     bucket.delete(list(bucket.names("snapshots"))[1:])
     name = segment_name(list(list_sequences(bucket))[-2])
     content = b"".join(bucket.read(name))
@@ -146,7 +132,7 @@ def check_damage(bucket, data_dir):
         bucket.delete([name])
         if damaged is not None:
             bucket.create(name, [damaged])
-        done = troupectl("backup", "restore", URL, "--data-dir", data_dir)
+        done = troupectl("backup", "restore", URL, "--data-dir", data_dir, *keys.reader_flags)
         assert f"Error: {name} is " in done.stderr
         assert "the last restorable revision before it is " in done.stderr
         assert not data_dir.exists()
@@ -154,10 +140,10 @@ def check_damage(bucket, data_dir):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("pause_seconds", "is_saved"), [(0.8, True), (60, False)])
-def test_stop_waits_for_a_slow_store_or_warns(tmp_path, confine, pause_seconds, is_saved):
+def test_stop_waits_for_a_slow_store_or_warns(tmp_path, confine, keys, pause_seconds, is_saved):
     with fake_s3() as server:
         confine(server.server_port)
-        flags = [f"--backup-url={URL}", "--backup-interval=10m"]
+        flags = [*keys.member_flags, f"--backup-url={URL}", "--backup-interval=10m"]
         with Cluster(tmp_path, 1, flags=flags) as cluster:
             (member,) = cluster.members
             cluster.wait_for(lambda: "archived a snapshot" in member.log, "the snapshot")

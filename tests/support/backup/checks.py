@@ -50,12 +50,12 @@ def destroy(cluster):
         member.kill()
 
 
-def check_restores(bucket, load, scratch, figure, count=50):
+def check_restores(bucket, keys, load, scratch, figure, count=50):
     """Check random revisions against the source, and report how many writes were lost."""
     last = restorable_revision(bucket)
     assert len(list_chains(bucket)) == 1
     for revision in random.sample([one for one in load.states if one < last], count):
-        state = restored(bucket, scratch, revision=revision)
+        state = restored(bucket, scratch, identities=keys.identities, revision=revision)
         assert comparable(state) == load.states[revision], revision
         assert {kv[5] for kv in state[0]} <= {0, *state[1]}, revision
     lost = [at for at, revision in load.acknowledged if revision > last]

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.support.backup.source import state_of
+from tests.support.backup.key_pairs import PLAIN, key_pair
+from tests.support.backup.source import Source, state_of
 from tests.support.member.backup import TROUPECTL
 from tests.support.terminal import on_terminal
 from trouped.base.redaction import redact_arguments
@@ -12,11 +13,13 @@ from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.urls import open_bucket
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.status import status_of
 
+also_encrypted = pytest.mark.parametrize("keys", ["plain", "encrypted"], indirect=True)
 DAMAGES = {
     "missing": lambda path: path.unlink(),
     "truncated": lambda path: path.write_bytes(path.read_bytes()[:-40]),
@@ -31,7 +34,20 @@ def flipped(data):
 
 
 @pytest.fixture
-def backup(source, tmp_path, capfd):
+def keys(request, tmp_path):
+    return key_pair(tmp_path / "key") if getattr(request, "param", "") == "encrypted" else PLAIN
+
+
+@pytest.fixture
+def source(tmp_path, bucket, keys):
+    source = Source(tmp_path / "db", bucket, recipients=keys.recipients)
+    source.snapshot()
+    yield source
+    source.store.close()
+
+
+@pytest.fixture
+def backup(source, keys, tmp_path, capfd):
     """Runs a command on an archive with one segment for each of the revisions 2 to 5."""
     for key in (b"a/1", b"a/2", b"b"):
         source.put(key, b"value of " + key)
@@ -40,12 +56,14 @@ def backup(source, tmp_path, capfd):
     source.archive()
 
     def command(name, *flags, url=f"file://{tmp_path}/archive"):
-        code = run(["backup", name, url, *map(str, flags)])
+        identity = keys.reader_flags if name != "list" else []
+        code = run(["backup", name, url, *identity, *map(str, flags)])
         return code, *capfd.readouterr()
 
     return command
 
 
+@also_encrypted
 def test_list_and_verify(backup):
     assert "chain 1: revisions 1 to 5, " in backup("list")[1]
     assert json.loads(backup("list", "-w", "json")[1])[0]["last_revision"] == 5
@@ -87,12 +105,14 @@ def test_download_is_measured_against_the_size_of_the_object(backup, tmp_path):
     assert steps[0] == ("downloading", size, size, "bytes")
 
 
+@also_encrypted
 def test_export_prints_deleted_keys(backup):
     assert backup("export", "--prefix=a/")[:2] == (0, "")
     _, output, _ = backup("export", "--prefix=a/", "--to-revision=4")
     assert output == "a/1\nvalue of a/1\na/2\nvalue of a/2\n"
 
 
+@also_encrypted
 def test_restore_to_a_snapshot_file_with_a_bump(backup, tmp_path):
     path = tmp_path / "out.db"
     flags = ("--to-revision=3", "--bump-revision=1000", "--mark-compacted", "--output", path)
@@ -104,6 +124,7 @@ def test_restore_to_a_snapshot_file_with_a_bump(backup, tmp_path):
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
+@also_encrypted
 def test_damaged_segment_names_the_last_restorable_revision(backup, tmp_path, damage):
     DAMAGES[damage](tmp_path / "archive/segments/000000000004")
     before = set(tmp_path.iterdir())
@@ -120,9 +141,10 @@ def test_damaged_segment_names_the_last_restorable_revision(backup, tmp_path, da
 
 
 @pytest.mark.parametrize("damage", ["missing", "truncated", "altered"])
+@also_encrypted
 def test_damaged_snapshot_is_replaced_by_an_older_one(backup, source, tmp_path, damage):
     source.snapshot()
-    older, newer = sorted((tmp_path / "archive/snapshots").iterdir())
+    older, newer = [tmp_path / "archive" / one.name for one in list_snapshots(source.bucket)]
     DAMAGES[damage](newer)
     assert backup("export")[:2] == (0, "b\nvalue of b\n")
     assert backup("verify")[0] == (damage != "missing")
