@@ -6,6 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
+from pyrage import x25519
+
+from trouped.storage.archive.encryption import Identities
+
 RAFT_CHOICES = {
     "snapshot-count": (5, 5, 30, 100_000),
     "snapshot-catchup-entries": (1, 10, 5000),
@@ -33,6 +37,14 @@ FEATURE_CHOICES = {
     "manage-space": ("true", "false"),
 }
 BACKUP_CHOICES = {"backup-interval": ("500ms", "2s"), "backup-snapshot-interval": ("5s", "1h")}
+IDENTITIES = Identities(
+    [
+        x25519.Identity.from_str(
+            "AGE-SECRET-KEY-1NJ7ZU8RXR77GFKL88DUMLZ4TVAFEJ2LR2LGZZCVSHGYL8GY7HL4Q4JEG02"
+        )
+    ]
+)
+"""The key of encrypted backups. It is fixed, so that a seed's flags and logs repeat."""
 
 
 @dataclass

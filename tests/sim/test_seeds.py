@@ -34,3 +34,10 @@ def test_a_seed_repeats_its_trace_with_another_hash_seed(reports):
 
             assert again.digest == first.digest
             assert any('raft-node -> applier {"Apply"' in line for line in again.trace)
+
+
+def test_a_seed_with_an_encrypted_backup_repeats_its_trace():
+    with Runner("trace") as runner:
+        first, again = (runner.run(Run("encrypted-backup", 0)) for _ in range(2))
+
+    assert (first.error, again.digest) == (again.error, first.digest)

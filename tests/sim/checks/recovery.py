@@ -9,6 +9,7 @@ from tests.sim.checks.history import pair_of
 from tests.sim.client import Client
 from tests.sim.faults.membership import remove_and_add
 from tests.sim.member import Member
+from tests.sim.plan import IDENTITIES
 from tests.support.backup.source import restored, state_of
 from trouped.actors.metrics.layout import ArchiverMetric, SnapshotterMetric
 from trouped.environment import env
@@ -127,7 +128,7 @@ class Recovery:
         for member in cluster.members:
             member.hold()
         bucket, now_ms = open_bucket(cluster.backup_url), int(env.time() * 1000)
-        found = restored(bucket, self._world.folder, now_ms=now_ms)
+        found = restored(bucket, self._world.folder, now_ms=now_ms, identities=IDENTITIES)
         states = [state_of(one.database) for one in cluster.members]
         assert states.count(found) > len(states) // 2, f"restored {found}, not {states[0]}"
         self._world.counts["backup restored"] += 1

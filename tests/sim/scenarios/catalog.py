@@ -83,6 +83,7 @@ SCENARIOS = {
         "wrong_data:WrongData", 12, ("read from a wrong copy", "member replaced itself")
     ),
     "wrong-backup": Listing("wrong_data:WrongBackup", 2),
+    "encrypted-backup": Listing("wrong_data:EncryptedBackup", 4, ("backup restored",)),
     "wrong-snapshot": Listing(
         "wrong_data:WrongSnapshot", 6, ("right copy replaced by a wrong one",)
     ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar
 
+from tests.sim import plan
 from tests.sim.client import Client
 from tests.sim.cluster import Cluster
 from tests.sim.faults import data, links, machines
@@ -14,6 +15,8 @@ from tests.sim.scenarios.general import Scenario
 from tests.sim.workloads.keys import put_through
 from tests.support.storage.altering import alter_unnoticed
 from trouped.policy.egress import Trust
+from trouped.storage.archive.end import find_end
+from trouped.storage.archive.urls import open_bucket
 
 MANAGED = {"manage-members": "true"}
 
@@ -51,6 +54,34 @@ class WrongBackup(Scenario):
     async def disturb(self) -> None:
         await asyncio.sleep(2.0)
         await inject(data.miscalculate, await self.cluster.await_leader())
+
+
+class EncryptedBackup(WrongBackup):
+    """The same with an encrypted backup that expires, and then faults of machines and links.
+
+    age draws its own randomness, which varies a ciphertext's length by some bytes. Small values
+    keep objects far from any size threshold, so that seeds still repeat.
+    """
+
+    flags: ClassVar = WrongBackup.flags | {
+        "backup-recipient": plan.IDENTITIES.recipients[0],
+        "backup-snapshot-interval": "3s",
+        "backup-retention": "6s",
+    }
+
+    async def begin(self) -> None:
+        self.cluster.plan.value_bytes = 20
+        await super().begin()
+
+    async def disturb(self) -> None:
+        await super().disturb()
+        await strike(self.cluster, self.chance.choices(WrongData.faults, k=3), 8.0)
+
+    async def run(self) -> None:
+        await super().run()
+        head = find_end(open_bucket(self.cluster.backup_url)).head
+        assert head.recipients == plan.IDENTITIES.recipients, "the backup is plain"
+        assert head.secret_session, "the backup has no digests"
 
 
 class WrongSnapshot(Scenario):

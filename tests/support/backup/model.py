@@ -8,7 +8,9 @@ A production cluster archives while a seed picks one episode after another. Thro
 - another cluster's archive is never changed, and a mistake is reported;
 - once the faults have ended, segments and snapshots go on, and `verify` passes.
 
-`python -m tests.support.backup.model FIRST LAST` runs a range of seeds.
+An encrypted run also changes its key in rolling restarts, where a member may lack recipients.
+
+`python -m tests.support.backup.model FIRST LAST` runs a range of seeds, plain and encrypted.
 """
 
 from __future__ import annotations
@@ -28,7 +30,6 @@ from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.changes import LAST_INDEX
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.snapshots import list_snapshots, parse_snapshot
-from trouped.storage.archive.verify import problems_of
 
 EPISODES = 8
 SNAPSHOT_SECONDS, RETENTION_SECONDS = 20, 100
@@ -58,9 +59,13 @@ class WatchedStore(MemoryBucket):
 class Model:
     """One seed."""
 
-    def __init__(self, folder, seed):
+    def __init__(self, folder, seed, *, encrypted):
         self.world = World(
-            folder, seed, snapshot_seconds=SNAPSHOT_SECONDS, retention_seconds=RETENTION_SECONDS
+            folder,
+            seed,
+            snapshot_seconds=SNAPSHOT_SECONDS,
+            retention_seconds=RETENTION_SECONDS,
+            encrypted=encrypted,
         )
         self.chance, self.time = self.world.chance, self.world.time
         self.store = WatchedStore(self.time)
@@ -77,6 +82,7 @@ class Model:
             *(self.disrupt, self.compaction, self.rolled_back),
             *(self.swapped_destination, self.unshared_destination),
             *[self.wrong_leader, self.slow_peers] * (len(self.cluster.members) > 1),
+            *[self.new_key] * bool(self.world.config.backup_recipients),
         ]
         with closing(self.world):
             self.settle()
@@ -220,6 +226,18 @@ class Model:
         self.world.run(45)
         self.is_away = False
 
+    def new_key(self):
+        """The members get another recipient one by one, and the leader may first get none."""
+        if self.chance.random() < 0.5:
+            self.cluster.leader.restart_with(())
+            objects = dict(self.store.objects)
+            self.wait(2, 40)
+            assert self.store.objects == objects, "a member without recipients wrote"
+        recipients = self.world.config.backup_recipients = self.world.new_key()
+        for member in self.chance.sample(self.cluster.members, len(self.cluster.members)):
+            member.restart_with(recipients)
+            self.wait(0, 4)
+
     def slow_peers(self):
         """Confirmations come seconds late."""
         for _ in range(5):
@@ -353,8 +371,9 @@ class Model:
         self.writers = []
         self.settle()
         assert self.world.restored(self.store) == self.cluster.state, "a foreign state"
-        for chain in list_chains(self.store):
-            assert not problems_of(self.store, chain, self.world.folder, lambda _: None)
+        assert not self.world.problems(self.store)
+        is_encrypted = bool(self.world.config.backup_recipients)
+        assert {chain.is_encrypted for chain in list_chains(self.store)} == {is_encrypted}
 
 
 def exchange(first, second):
@@ -368,9 +387,9 @@ def exchange(first, second):
             shutil.move(first / "aside", second / name)
 
 
-def run_seed(folder, seed):
+def run_seed(folder, seed, *, encrypted=False):
     """Run one seed in an empty folder. Raises AssertionError, with the episodes as a note."""
-    model = Model(folder, seed)
+    model = Model(folder, seed, encrypted=encrypted)
     try:
         model.run()
     except (AssertionError, ArchiveError) as error:
@@ -379,5 +398,6 @@ def run_seed(folder, seed):
 
 if __name__ == "__main__":
     for number in range(int(sys.argv[1]), int(sys.argv[2]) + 1):
-        with TemporaryDirectory() as scratch:
-            run_seed(Path(scratch), number)
+        for encrypts in (False, True):
+            with TemporaryDirectory() as scratch:
+                run_seed(Path(scratch), number, encrypted=encrypts)

@@ -11,7 +11,10 @@ import random
 import shutil
 from bisect import bisect_right
 from collections import Counter
+from functools import partial
 from types import SimpleNamespace
+
+from pyrage import x25519
 
 from tests.support.backup.fakes import SECOND, FakeClock, MemoryBucket, Time
 from tests.support.backup.source import CLUSTER_ID, opening, restored, state_of
@@ -23,11 +26,14 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
 from trouped.raft.state import ConfState
+from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.changes import LAST_INDEX, Mark
+from trouped.storage.archive.encryption import Identities
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.journal import JournaledStore
 from trouped.storage.archive.segment import Position
 from trouped.storage.archive.snapshot_program import SnapshotProgram
+from trouped.storage.archive.verify import problems_of
 from trouped.storage.db.database import open_or_create
 from trouped.storage.maintenance.compaction import prune_slice
 
@@ -37,18 +43,27 @@ TICK_MS = SECOND
 class World:
     """The time, and the clusters that run in it."""
 
-    def __init__(self, folder, seed=0, *, snapshot_seconds=20, retention_seconds=3600):
+    def __init__(
+        self, folder, seed=0, *, snapshot_seconds=20, retention_seconds=3600, encrypted=False
+    ):
         self.folder, self.chance, self.time = folder, random.Random(seed), Time()
+        self.identities = Identities([])
         self.config = SimpleNamespace(
             backup_url="memory:",
             backup_interval_seconds=1,
             backup_snapshot_interval_seconds=snapshot_seconds,
             backup_retention_seconds=retention_seconds,
-            backup_recipients=(),
+            backup_recipients=self.new_key() if encrypted else (),
             follow=(),
         )
         self.clusters = []
         self.after_tick = lambda: None
+
+    def new_key(self):
+        """Make a key pair whose identity the restores have, and return it as recipients."""
+        key = x25519.Identity.generate()
+        self.identities = Identities([*self.identities.keys, key])
+        return (str(key.to_public()),)
 
     def cluster(self, size=1, store=None):
         """Start a new cluster."""
@@ -67,7 +82,15 @@ class World:
 
     def restored(self, store, report=lambda _: None, **target):
         """Restore on a machine whose clock is right."""
-        return restored(store, self.folder, now_ms=self.time.now_ms, report=report, **target)
+        now_ms, identities = self.time.now_ms, self.identities
+        return restored(
+            store, self.folder, now_ms=now_ms, report=report, identities=identities, **target
+        )
+
+    def problems(self, store):
+        """Return what `verify` finds in all chains."""
+        verify = partial(problems_of, report=lambda _: None, identities=self.identities)
+        return [one for chain in list_chains(store) for one in verify(store, chain, self.folder)]
 
     def close(self):
         """Close all databases."""
@@ -234,6 +257,12 @@ class Member:
         if self.cluster.leader is self:
             self.cluster.elect(self)
         self.start()
+
+    def restart_with(self, recipients):
+        """Restart the member with other recipients."""
+        config = vars(self.world.config) | {"backup_recipients": recipients}
+        self.actor.context.config = SimpleNamespace(**config)
+        self.restart()
 
     def misapply(self, op, request):
         """Apply this request in place of the cluster's next one."""

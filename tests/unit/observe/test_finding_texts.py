@@ -8,6 +8,7 @@ from tests.support.observe.figures import Figures
 from trouped.observe.health import configuration, processes, storage
 from trouped.observe.health.members import Member
 from trouped.observe.vitals import ERRORS_MAX, client_errors
+from trouped.storage.archive.end import IS_ENCRYPTED
 
 
 def member(three):
@@ -31,6 +32,21 @@ def test_volatile_data():
         "Save a backup, and restore it to a persistent volume.",
     )
     assert [one.brief for one in storage.check(member(three))] == ["volatile data"]
+
+
+def test_member_without_recipients():
+    three = Figures()
+    three.vitals("m2")["backup"] = {
+        **dict.fromkeys(("lag_seconds", "snapshot_age_seconds")),
+        **dict.fromkeys(("interval_seconds", "snapshot_interval_seconds"), 1),
+        "failure": "this member could not continue the backup",
+        "error": IS_ENCRYPTED,
+    }
+
+    *_, cause, remedy = only_finding(three)
+
+    assert "the backup is encrypted" in cause
+    assert remedy == "Restart m2 with the recipients that `troupectl backup list` names."
 
 
 def test_deleted_data():

@@ -7,9 +7,9 @@ import pytest
 from tests.support.backup.world import World
 
 
-@pytest.fixture
-def world(tmp_path):
-    with closing(World(tmp_path)) as world:
+@pytest.fixture(params=["plain", pytest.param("encrypted", marks=pytest.mark.thorough)])
+def world(tmp_path, request):
+    with closing(World(tmp_path, encrypted=request.param == "encrypted")) as world:
         yield world
 
 

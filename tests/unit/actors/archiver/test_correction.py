@@ -14,7 +14,6 @@ from trouped.storage.archive.directory import DirectoryBucket
 from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.set_aside import list_objections, list_tails
 from trouped.storage.archive.urls import open_bucket
-from trouped.storage.archive.verify import problems_of
 
 pytestmark = pytest.mark.thorough
 ACCEPT = Op.PUT, pb.PutRequest(key=b"payment", value=b"accepted")
@@ -43,9 +42,9 @@ def check_corrected(cluster):
     world.run(2)
     assert world.restored(store) == cluster.state
     assert world.restored(store, revision=2) == cluster.history[1][2]
-    old, new = list_chains(store)
+    old, _ = list_chains(store)
     assert (old.newest[0], old.holes, len(list_tails(store))) == (2, 0, 1)
-    assert not any(problems_of(store, chain, world.folder, lambda _: None) for chain in (old, new))
+    assert not world.problems(store)
     assert not cluster.leader.uploader.stats()["error"]
 
 
@@ -139,6 +138,9 @@ def test_commands_name_what_is_set_aside(world, tmp_path, capfd):
         assert run(["backup", command, f"{tmp_path}/archive"]) == 0
         assert "are set aside" in capfd.readouterr().out
     export = ["backup", "export", f"{tmp_path}/archive", "--to-revision=3"]
+    for key in world.identities.keys:
+        (tmp_path / "identity").write_text(str(key))
+        export.append(f"--identity={tmp_path}/identity")
     assert run(export) == 1
     (tmp_path / "archive/set-aside").rename(tmp_path / "records")
     assert (run(export), "refused" in capfd.readouterr().out) == (0, True)

@@ -10,9 +10,10 @@ pytestmark = pytest.mark.thorough
 SEEDS = tiered(2, 5, 10)
 
 
+@pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_backup_survives_mistakes(tmp_path, seed):
-    run_seed(tmp_path, seed)
+def test_backup_survives_mistakes(tmp_path, seed, encrypted):
+    run_seed(tmp_path, seed, encrypted=encrypted)
 
 
 @pytest.mark.slow
