@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from types import SimpleNamespace
 
+import msgpack
 import pytest
 
 from tests.support.actors.shm import make_shm, set_peer
@@ -15,11 +16,13 @@ LEADER = 7
 class Harness:
     """A Session whose opening is never applied."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, recipients=()):
         self.shm, self.now, self.proposed = make_shm(folder), 0.0, []
         self.view = SimpleNamespace(applied_index=0, session_open=lambda _: False)
+        context = SimpleNamespace(config=SimpleNamespace(backup_recipients=recipients))
+        links = SimpleNamespace(is_open=lambda _: True)
         resources = SimpleNamespace(
-            actor=SimpleNamespace(shm=self.shm, links=SimpleNamespace(is_open=lambda _: True)),
+            actor=SimpleNamespace(shm=self.shm, links=links, context=context),
             status=SimpleNamespace(leader=LEADER, member_id=3),
             session_id=1,
             slot=0,
@@ -54,3 +57,13 @@ def test_opening_is_repeated_only_after_catching_up_with_the_last_attempt(harnes
 def test_opening_is_repeated_if_the_leaders_index_is_unknown(harness):
     assert harness.proposes(own_index=10, leader_index=100)
     assert harness.proposes(own_index=10, leader_index=0)
+
+
+@pytest.mark.parametrize(("recipients", "lengths"), [((), []), (("age1key",), [32])])
+def test_opening_has_a_secret_only_for_an_encrypted_backup(tmp_path, recipients, lengths):
+    harness = Harness(tmp_path, recipients)
+    assert harness.proposes(own_index=0, leader_index=0)
+
+    member_id, slot, *secrets = msgpack.unpackb(harness.proposed[0])
+
+    assert (member_id, slot, [len(bytes.fromhex(one)) for one in secrets]) == (3, 0, lengths)
