@@ -109,7 +109,7 @@ class Client:
 
     async def _connect(self, *, logs_in: bool) -> None:
         if self._connection is None:
-            self.member = self._only_member or self.chance.choice(self.cluster.members)
+            self.member = self._only_member or self.chance.choice(self.cluster.servers)
             _, self._connection = await asyncio.get_running_loop().create_unix_connection(
                 lambda: GrpcClientConnection("sim", scheme="http", message_bytes_max=1 << 30),
                 str(self.member.run_dir / "client"),

@@ -24,7 +24,7 @@ class Cluster:
         self.members: list[Member] = []
         """Those that should be running and voting in the end."""
         self.learners: list[Member] = []
-        """Those that are never promoted."""
+        """Those that are never promoted, including the replicas."""
         self.seen_revision = 0
         """The newest revision in any response so far."""
         self.is_auth_enabled = self.is_calm = False
@@ -34,6 +34,15 @@ class Cluster:
         for name, value in (vars(plan) | plan.flags).items():
             if name != "flags":
                 world.trace.note(f"PLAN {self.name} {name} {value}")
+
+    @property
+    def replicas(self) -> list[Member]:
+        return [one for one in self.learners if one.is_replica]
+
+    @property
+    def servers(self) -> list[Member]:
+        """The members that clients use."""
+        return self.members + self.replicas
 
     def new_member(self) -> Member:
         """Return a stopped member at a new address, without adding it."""

@@ -68,6 +68,10 @@ class Member:
     def is_on(self) -> bool:
         return self.supervisor is not None
 
+    @property
+    def is_replica(self) -> bool:
+        return self.flags.get("read-replica") == "true"
+
     def start(self) -> None:
         if self.is_on or self.is_held:
             return

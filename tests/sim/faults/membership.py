@@ -58,6 +58,30 @@ async def add_permanent_learner(cluster: Cluster) -> Member:
     return learner
 
 
+async def add_replica(cluster: Cluster) -> Member:
+    """Start a new read replica, and return it once the membership records it as one."""
+    replica = cluster.new_member()
+    replica.flags["read-replica"] = "true"
+    await _join_as_replica(replica)
+    return replica
+
+
+async def _join_as_replica(replica: Member) -> None:
+    cluster = replica.cluster
+    if not cluster.plan.manages_members:
+        await _ask(replica, "MemberAdd", "exist", peerURLs=[replica.peer_url], isLearner=True)
+        replica.initial_cluster = cluster.peer_urls() | {replica.name: replica.peer_url}
+        replica.flags["initial-cluster-state"] = "existing"
+    cluster.learners.append(replica)
+    replica.release()
+
+    def is_recorded() -> bool:
+        recorded = cluster.history.machine.members.get(replica.id)
+        return recorded is not None and recorded.is_replica
+
+    await cluster.world.until(f"{replica} is a replica", is_recorded)
+
+
 async def promote(member: Member) -> None:
     await _ask(member, "MemberPromote", "a learner member$", ID=await _id_of(member))
 
