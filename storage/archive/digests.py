@@ -59,7 +59,10 @@ class KeyedForm:
 
     def row(self, row: Row) -> bytes:
         """Return a row's digest. BLAKE2 of the whole value would cost as much as its encryption."""
-        return self._digest(b"row %d %d" % (row.id, crc32(self._pack(row))))
+        row_id, key, create_revision, version, lease, value = row
+        return self._digest(
+            self._pack((row_id, key, create_revision, version, lease, crc32(value)))
+        )
 
     def events(self, start: Position, events: Iterable[Event]) -> list[tuple[int, bytes]]:
         """Return the revision and the digest of each event of a segment."""
