@@ -257,7 +257,7 @@ class Gateway(LoopActor):
             return
         self._refresh(serving)
         local = serving.local
-        if self._status.is_learner:  # it must serve as soon as it is promoted
+        if self._status.is_ordinary_learner:  # it must serve as soon as it is promoted
             self._status.refresh(local.reader)
         serving.session.applied(message)
         rows = list(map(HistoryRow._make, message.rows))

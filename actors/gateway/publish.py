@@ -17,7 +17,7 @@ attributes, as after a plain restart, the member serves clients at once, even wi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgpack
@@ -29,7 +29,7 @@ from trouped.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Member
 from trouped.kv.errors import Status
-from trouped.kv.version import RELEASE
+from trouped.kv.version import RELEASE, REPLICA_RELEASE
 from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
@@ -56,6 +56,7 @@ class Publisher:
         client_urls: Sequence[str],
         ready: Callable[[], None],
         lowest_release: Callable[[], int],
+        read_replica: bool = False,
         clock: Callable[[], float] | None = None,
     ) -> None:
         """`ready()` is called once the member's name and client URLs have been published.
@@ -70,6 +71,7 @@ class Publisher:
         self._reader = reader
         self._member_id = member_id
         self._attributes = (name, tuple(client_urls))
+        self._read_replica = read_replica
         self._ready = ready
         self._in_flight = False
         self.done = False
@@ -81,9 +83,15 @@ class Publisher:
         with self._reader.view() as view:
             return self._is_in(view.members())
 
-    def _is_in(self, members: Iterable[Member]) -> bool:
+    def _is_in(self, members: Sequence[Member]) -> bool:
         me = next((member for member in members if member.id == self._member_id), None)
-        return me is not None and (me.name, tuple(me.client_urls)) == self._attributes
+        if me is None or me.is_replica != self._wants_replica(members):
+            return False
+        return (me.name, tuple(me.client_urls)) == self._attributes
+
+    def _wants_replica(self, members: Sequence[Member]) -> bool:
+        is_learner = any(one.id == self._member_id and one.is_learner for one in members)
+        return self._read_replica and is_learner
 
     def attributes(self, release: int) -> bytes:
         """Encode the request that publishes this member's name and client URLs.
@@ -112,13 +120,22 @@ class Publisher:
             self.done = True
             self._ready()
         elif publish and not published:
-            name, urls = self._attributes
-            failpoints.hit("beforePublishing")
-            self._in_flight = True
+            self._propose(members, release)
+
+    def _propose(self, members: Sequence[Member], release: int) -> None:
+        name, urls = self._attributes
+        if len(members) == 1:
+            data = self.attributes(RELEASE)
+        elif not self._wants_replica(members):
             data = msgpack.packb((self._member_id, name, list(urls)))
-            if len(members) == 1:
-                data = self.attributes(RELEASE)
-            self._proposals.add(Op.MEMBER_ATTRIBUTES, data, Outcome(self._finished))
+        elif release >= REPLICA_RELEASE:
+            data = msgpack.packb((self._member_id, name, list(urls), release, True))
+        else:
+            self.error = "a read replica needs trouped 0.8 or later on every member"
+            return
+        failpoints.hit("beforePublishing")
+        self._in_flight = True
+        self._proposals.add(Op.MEMBER_ATTRIBUTES, data, Outcome(self._finished))
 
     def _awaits_agreement(self, version: str | None, release: int) -> bool:
         lowest = self._lowest_release()

@@ -48,6 +48,7 @@ class Startup:
             name=actor.context.member_name,
             client_urls=config.advertise_client_urls,
             ready=self._become_ready,
+            read_replica=config.read_replica,
             lowest_release=lambda: status.lowest_release,
         )
         self._cluster_version = ClusterVersion(
@@ -105,6 +106,7 @@ class Startup:
             return  # the gateway is about to restart (timers.py)
         resources = self._resources
         log, status = resources.actor.log, resources.status
+        status.refresh(self._backend.reader)  # it may just have become a replica, or ceased to
         resources.shared.ready = 1
         self.health.changed()
         resources.listeners.release()

@@ -98,7 +98,7 @@ class Timers:
         status = self._resources.status
         return bool(
             not status.leader
-            or status.is_learner
+            or status.is_ordinary_learner
             or self._resources.gate.is_contested
             or status.migration.is_copy
             or self._components.startup.must_poll(now)
@@ -178,7 +178,7 @@ class Timers:
     def _measure_database(self, now: float) -> None:
         status, backend = self._resources.status, self._components.backend
         # A learner refreshes on every tick, in case the applier's message is lost.
-        if now >= self._next_sizes or len(backend.scans) or status.is_learner:
+        if now >= self._next_sizes or len(backend.scans) or status.is_ordinary_learner:
             self._next_sizes = now + SIZES_SECONDS
             self._components.request_times.count()
             if backend.reader.take_change() or len(backend.scans):

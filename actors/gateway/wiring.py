@@ -346,7 +346,7 @@ def _http_endpoints(
         components.request_times.count()
 
     def is_joining() -> bool:
-        return resources.status.is_learner and promotes_itself(actor.context)
+        return resources.status.is_ordinary_learner and promotes_itself(actor.context)
 
     return MemberEndpoints(
         resources.readiness.gated(backend.probe, is_joining),

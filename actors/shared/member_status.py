@@ -35,8 +35,11 @@ class SharedMemberStatus:
         self.peers = PeerStatus(shm)
         self.quota_bytes = quota_bytes
         self.is_learner = False  # this and the following attributes are as of the last `refresh`
+        self.is_replica = False
+        self.is_ordinary_learner = False
         self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
         self.learners: tuple[int, ...] = ()
+        self.replicas: tuple[int, ...] = ()  # the learners that are read replicas
         self.unstarted: dict[int, tuple[str, ...]] = {}  # the peer URLs of members that never ran
         self.client_urls: dict[int, tuple[str, ...]] = {}  # as advertised, by member ID
         self.migration = NO_MIGRATION
@@ -67,7 +70,9 @@ class SharedMemberStatus:
             self.learners = tuple(member.id for member in members if member.is_learner)
             self.unstarted = {one.id: one.peer_urls for one in members if not one.client_urls}
             self.client_urls = {member.id: member.client_urls for member in members}
-            self.is_learner = own in self.learners
+            self.replicas = tuple(member.id for member in members if member.is_replica)
+            self.is_learner, self.is_replica = own in self.learners, own in self.replicas
+            self.is_ordinary_learner = self.is_learner and not self.is_replica
             self.migration = view.migration()
             self.alarms = tuple(view.alarms())
             self.cluster_version = view.cluster_version() or ""

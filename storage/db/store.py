@@ -41,6 +41,8 @@ AUTH: Final = "auth"
 """The key in the `meta` table that stores State.auth."""
 RELEASE: Final = "release"
 """The key in the `meta` table that stores State.release."""
+REPLICAS: Final = "replicas"
+"""The key in the `meta` table that lists the read replicas. Releases before 0.8 ignore it."""
 PROGRESS_INSTRUCTIONS: Final = 10_000
 """The instructions of SQLite's virtual machine between two reports of progress."""
 # OR FAIL avoids a statement journal. After an error the whole transaction is rolled back anyway.
@@ -377,11 +379,18 @@ class SqliteStore(SessionTable):
                     member.is_learner,
                 ),
             )
+        self._save_replica(member.id, is_replica=member.is_replica)
 
     def delete_member(self, member_id: int) -> None:
         """Implement `Store.delete_member`."""
         with self.row_sum.changing(MEMBERS, "id = ?", signed(member_id)):
             self.execute("DELETE FROM members WHERE id = ?", (signed(member_id),))
+        self._save_replica(member_id, is_replica=False)
+
+    def _save_replica(self, member_id: int, *, is_replica: bool) -> None:
+        replicas = _load_replicas(self)
+        if is_replica != (member_id in replicas):
+            self.set_meta(REPLICAS, msgpack.packb(sorted(replicas ^ {member_id})))
 
     def save_past(self, past: Past) -> None:
         """Implement `Store.save_past`."""
@@ -484,6 +493,7 @@ def load_rehash(queries: Queries) -> Rehash:
 
 def load_members(queries: Queries) -> list[Member]:
     """Return the members, sorted by id."""
+    replicas = _load_replicas(queries)
     members = [
         Member(
             unsigned(row),
@@ -491,12 +501,18 @@ def load_members(queries: Queries) -> list[Member]:
             tuple(msgpack.unpackb(peer_urls)),
             tuple(msgpack.unpackb(client_urls)),
             bool(is_learner),
+            bool(is_learner) and unsigned(row) in replicas,
         )
         for row, name, peer_urls, client_urls, is_learner in queries.execute(
             "SELECT id, name, peer_urls, client_urls, is_learner FROM members"
         ).fetchall()
     ]
     return sorted(members, key=lambda member: member.id)
+
+
+def _load_replicas(queries: Queries) -> set[int]:
+    stored = meta(queries, REPLICAS, b"")
+    return set(msgpack.unpackb(stored)) if stored else set()
 
 
 def load_past(queries: Queries) -> Past:

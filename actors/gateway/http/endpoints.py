@@ -194,7 +194,7 @@ class MemberEndpoints:
         if name == "data_corruption":
             done("alarm activated: CORRUPT" if "CORRUPT" in self._alarms() else "")
         elif name == "non_learner":
-            done("not supported for learner" if self._status.is_learner else "")
+            done("not supported for learner" if self._status.is_ordinary_learner else "")
         else:
             self._probe(done, serializable=name == "serializable_read")
 

@@ -48,7 +48,7 @@ class CommitSubscription:
     @property
     def _is_needed(self) -> bool:
         reads, v2 = self._reads, self.v2
-        if reads.parked or reads.has_serializable_clients or self._status.is_learner:
+        if reads.parked or reads.has_serializable_clients or self._status.is_ordinary_learner:
             return True
         return len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 

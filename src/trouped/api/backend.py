@@ -276,7 +276,15 @@ class MemberStatus(Protocol):
 
     @property
     def is_learner(self) -> bool:
-        """Whether the member is a learner."""
+        """Whether the member is a learner, which a read replica is too."""
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the member is a read replica: a learner that serves clients like a follower."""
+
+    @property
+    def is_ordinary_learner(self) -> bool:
+        """Whether the member is a learner but no read replica, and so refuses most requests."""
 
     @property
     def is_leader(self) -> bool:

@@ -424,6 +424,10 @@ class Settings(Generic[U]):
         "Without data, join the running cluster, replacing the member that has this name. Admit "
         "members that do the same.",
     )
+    read_replica: bool = flag(
+        "false",
+        "Run this learner as a read replica, which serves clients like a follower but never votes.",
+    )
     force_new_cluster_on: str = flag(
         "", "Like --force-new-cluster, but only on the member with this name."
     )

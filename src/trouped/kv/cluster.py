@@ -37,13 +37,17 @@ REQUESTS_MAX: Final = 64
 
 @frozen
 class Member:
-    """A member, as MemberList reports it. An empty name means that it has not started yet."""
+    """A member, as MemberList reports it. An empty name means that it has not started yet.
+
+    A read replica (`is_replica`) is a learner that serves clients, so it has `is_learner` too.
+    """
 
     id: int
     name: str = ""
     peer_urls: tuple[str, ...] = ()
     client_urls: tuple[str, ...] = ()
     is_learner: bool = False
+    is_replica: bool = False
 
 
 Kind: TypeAlias = Literal["add", "remove", "update", "promote"]
@@ -95,6 +99,7 @@ def encode_member_change(change: MemberChange) -> bytes:
             member.is_learner,
             change.request,
             change.after,
+            *([True] if member.is_replica else []),  # releases before 0.8 ignore it
         )
     )
     return data
@@ -105,7 +110,8 @@ def decode_member_change(context: bytes) -> MemberChange | None:
     if not context:
         return None
     kind, member_id, name, peer_urls, client_urls, is_learner, *more = msgpack.unpackb(context)
-    member = Member(member_id, name, tuple(peer_urls), tuple(client_urls), is_learner)
+    is_replica = any(more[2:3])
+    member = Member(member_id, name, tuple(peer_urls), tuple(client_urls), is_learner, is_replica)
     return MemberChange(kind, member, *more[:2])
 
 
@@ -167,7 +173,7 @@ def change_members(members: dict[int, Member], change: MemberChange) -> Member |
     elif change.kind == "update":
         now = replace(known, peer_urls=member.peer_urls)
     else:
-        now = replace(known, is_learner=False)
+        now = replace(known, is_learner=False, is_replica=False)
     members[member.id] = now
     return now
 

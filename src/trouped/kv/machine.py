@@ -19,6 +19,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -588,16 +589,18 @@ class Machine:
             self._v2 = Tree(rows)
 
     def _publish(self, data: bytes) -> Result:
-        member_id, name, client_urls, *release = msgpack.unpackb(data)
+        """Record a member's attributes: its name, its client URLs and whether it is a replica."""
+        member_id, name, client_urls, *more = msgpack.unpackb(data)
         known = self._state.members.get(member_id)
         if known is None:
             raise EtcdError(MEMBER_NOT_FOUND)
-        member = type(known)(known.id, name, known.peer_urls, tuple(client_urls), known.is_learner)
+        if more and more[0] != self._state.release:
+            self._state.release = more[0]
+            self._store.save_release(more[0])
+        is_replica = known.is_learner and any(more[1:2])
+        member = replace(known, name=name, client_urls=tuple(client_urls), is_replica=is_replica)
         self._state.members[member_id] = member
         self._store.save_member(member)
-        if release and release[0] != self._state.release:
-            self._state.release = release[0]
-            self._store.save_release(release[0])
         return self.progress.revision
 
 

@@ -15,14 +15,18 @@ VERSION: Final = "3.7.1"
 CLUSTER_VERSION: Final = "3.7.0"
 """Cluster and storage version of a fresh cluster: major.minor of VERSION, patch 0."""
 
-RELEASE: Final = 6
+RELEASE: Final = 7
 """The feature level of this release of trouped, independent of the etcd version it reports.
 
 Level 0 is the base. Level 1 adds users, permissions and etcd's HashKV. Level 2 adds v2 writes and
 downgrades. Level 3 adds --manage-members and --follow. Level 4 adds the checks of identity that
 those two features make before they act. Level 5 adds origins and the comparison of state hashes.
-Level 6 adds the rehash, the reports for leader placement, and early commits.
+Level 6 adds the rehash, the reports for leader placement, and early commits. Level 7 adds read
+replicas.
 """
+
+REPLICA_RELEASE: Final = 7
+"""The feature level that all members need before the membership records a read replica."""
 
 OLDEST_PEER_RELEASE: Final = 5
 """The feature level of the oldest release that can share a cluster with this one."""

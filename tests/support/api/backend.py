@@ -57,7 +57,7 @@ class Backend:
         self.header.term = TERM
         self.guard = Authenticator(SimpleTokens(300), by_certificate=False)
         self.view = view
-        self.member_status = status or SimpleNamespace(is_learner=False)
+        self.member_status = status or SimpleNamespace(is_ordinary_learner=False)
         self.proposed: list[tuple[int, bytes, Any]] = []
         self.reads: list[tuple[Any, Any, bool]] = []
         self.scans: list[tuple[Any, bool, bool]] = []

@@ -107,7 +107,7 @@ class KvService:
         request = parsed(RangeRequest, call, data, check_range_request)
         if request is None:
             return
-        if not request.serializable and self._status.is_learner:
+        if not request.serializable and self._status.is_ordinary_learner:
             call.fail(NOT_SUPPORTED_FOR_LEARNER)
             return
         if not is_small(request):

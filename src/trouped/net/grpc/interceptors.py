@@ -1,7 +1,8 @@
 """Checks that reject a gRPC call by its headers, before it enters the chain of interceptors.
 
 1. A learner serves only the RPCs whose descriptors say so. This module lets every Range through to
-   api/v3/kv.py, which parses the request and checks that it is serializable.
+   api/v3/kv.py, which parses the request and checks that it is serializable. A read replica is
+   exempt.
 2. The `client-api-version` header must be valid UTF-8.
 3. A call with the header `hasleader: true` is rejected immediately if there is no leader, instead
    of timing out. An open stream with that header ends when there has been no leader for three
@@ -38,8 +39,8 @@ class MemberStatusView(Protocol):
         """The leader's id; 0 when there is none."""
 
     @property
-    def is_learner(self) -> bool:
-        """Whether the member is a learner."""
+    def is_ordinary_learner(self) -> bool:
+        """Whether the member is a learner but no read replica."""
 
 
 class HeaderCheck:
@@ -53,13 +54,13 @@ class HeaderCheck:
     def is_plain(self, fields: Mapping[bytes, bytes]) -> bool:
         """Whether a call can be accepted or rejected from its path and client API version alone.
 
-        That is true if the call has no `hasleader` header and this member is not a learner.
+        That is true if the call has no `hasleader` header and this member is no ordinary learner.
         """
-        return HAS_LEADER not in fields and not self._status.is_learner
+        return HAS_LEADER not in fields and not self._status.is_ordinary_learner
 
     def __call__(self, path: bytes, fields: Mapping[bytes, bytes]) -> Status | None:
         """Return the error that rejects a call with this path and these headers, or None."""
-        if self._status.is_learner and path not in LEARNER_PATHS:
+        if self._status.is_ordinary_learner and path not in LEARNER_PATHS:
             return NOT_SUPPORTED_FOR_LEARNER
         version = fields.get(b"client-api-version")
         if version is not None and not version.isascii() and not _is_text(version):

@@ -22,7 +22,7 @@ class Member:
     """A fake member status."""
 
     leader: int = 7
-    is_learner: bool = False
+    is_ordinary_learner: bool = False
 
 
 def asked(member: Member, path: bytes = PUT, **headers: bytes) -> Status | None:
@@ -58,7 +58,7 @@ def test_client_version_that_is_not_utf8_is_refused() -> None:
     ],
 )
 def test_learner_serves_only_the_allowed_methods(path: bytes, *, allowed: bool) -> None:
-    refused = asked(Member(is_learner=True), path)
+    refused = asked(Member(is_ordinary_learner=True), path)
 
     assert refused == (None if allowed else NOT_SUPPORTED_FOR_LEARNER)
     assert asked(Member(), path) is None

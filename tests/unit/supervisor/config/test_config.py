@@ -57,6 +57,7 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
         "follow-user",
         "follow-password-file",
         "manage-members",
+        "read-replica",
         "force-new-cluster-on",
         "initial-root-password-file",
         "unsafe-rejoin",

@@ -261,7 +261,7 @@ def test_corruption_makes_a_member_unready_and_a_full_disk_does_not(site: Site) 
 
 
 def test_a_learner_is_not_ready(site: Site) -> None:
-    site.status.is_learner = True
+    site.status.is_ordinary_learner = True
 
     response = site.get("/readyz/non_learner")
 

@@ -22,7 +22,7 @@ class Harness:
             self.catch_ups.append,
             lambda: self.can_catch_up,
         )
-        self.shared, self.status = SimpleNamespace(), SimpleNamespace(is_learner=False)
+        self.shared, self.status = SimpleNamespace(), SimpleNamespace(is_ordinary_learner=False)
         hub = type("Hub", (list,), {"notice": lambda self: None})()
         self.subscription = CommitSubscription(self.shared, self.status, self.reads, hub, None)
 
@@ -64,7 +64,7 @@ def test_nothing_waits_for_a_member_that_cannot_catch_up():
 
 def test_a_learner_is_always_subscribed():
     harness = Harness()
-    harness.status.is_learner = True
+    harness.status.is_ordinary_learner = True
 
     harness.subscription.tick()
     harness.subscription.tick()
