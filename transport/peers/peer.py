@@ -48,12 +48,13 @@ class PeerMember:
     bootstrapped: bool = False
     client_urls: tuple[str, ...] = ()
     is_learner: bool = False
+    is_replica: bool = False
 
     @classmethod
     def of(cls, member: Member) -> PeerMember:
         """Convert a member of the state machine."""
-        urls = member.client_urls
-        return cls(member.id, member.name, member.peer_urls, bool(urls), urls, member.is_learner)
+        urls, role = member.client_urls, (member.is_learner, member.is_replica)
+        return cls(member.id, member.name, member.peer_urls, bool(urls), urls, *role)
 
 
 class Incoming:

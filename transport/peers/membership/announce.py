@@ -50,6 +50,7 @@ class MemberAnnouncement:
         """Serialise this member list as the payload of a peer frame of type INTRODUCE."""
         rows = [
             (one.id, one.name, one.urls, one.bootstrapped, one.client_urls, one.is_learner)
+            + ((True,) if one.is_replica else ())
             for one in self.members
         ]
         fields = self.index, rows, self.cluster_version, self.join, self.origin.encode()
@@ -83,6 +84,7 @@ def _member(
     bootstrapped: bool,
     client_urls: Iterable[str] = (),
     is_learner: bool = False,
+    is_replica: bool = False,
     *_: object,
 ) -> PeerMember:
     # Check the type first: for a non-integer, `in` would scan the whole range.
@@ -91,9 +93,8 @@ def _member(
     if not (isinstance(name, str) and isinstance(urls, list)):
         raise ValueError("not a list of members")
     client = tuple(map(str, client_urls))
-    return PeerMember(
-        member_id, name, tuple(map(str, urls)), bool(bootstrapped), client, bool(is_learner)
-    )
+    role = bool(is_learner), bool(is_learner and is_replica)
+    return PeerMember(member_id, name, tuple(map(str, urls)), bool(bootstrapped), client, *role)
 
 
 def _join_field(fields: list[object]) -> bytes:

@@ -33,15 +33,14 @@ T = TypeVar("T")
 
 def to_peer_members(members: Iterable[Member]) -> tuple[PeerMember, ...]:
     """Convert members from the state machine's form to the transport's."""
-    return tuple(
-        PeerMember(m.id, m.name, m.peer_urls, bool(m.client_urls), m.client_urls, m.is_learner)
-        for m in members
-    )
+    return tuple(map(PeerMember.of, members))
 
 
 def to_members(members: Iterable[PeerMember]) -> tuple[Member, ...]:
     """Convert members from the transport's form to the state machine's."""
-    return tuple(Member(m.id, m.name, m.urls, m.client_urls, m.is_learner) for m in members)
+    return tuple(
+        Member(m.id, m.name, m.urls, m.client_urls, m.is_learner, m.is_replica) for m in members
+    )
 
 
 def encode_request(request: JoinRequest) -> bytes:

@@ -62,7 +62,9 @@ def finish(world: World, member_query: MemberQuery) -> float:
 
 def test_query_returns_the_member_list(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world, newcomer(world) as member_query:
-        first = replace(world.members[0], client_urls=("http://a:1",), is_learner=True)
+        first = replace(
+            world.members[0], client_urls=("http://a:1",), is_learner=True, is_replica=True
+        )
         world[1].cluster_version = 0x30700
         world[1].set_members([first, *world.members[1:]], index=7)
 
