@@ -63,6 +63,7 @@ from trouped.kv.response_size import (
 from trouped.kv.session import CLOSED, Sessions
 from trouped.kv.store import Result, Store
 from trouped.kv.txn import apply_txn
+from trouped.kv.version import REPLICA_RELEASE
 from trouped.kv.writer import HistoryWriter
 
 if TYPE_CHECKING:
@@ -595,13 +596,27 @@ class Machine:
         if known is None:
             raise EtcdError(MEMBER_NOT_FOUND)
         if more and more[0] != self._state.release:
-            self._state.release = more[0]
-            self._store.save_release(more[0])
-        is_replica = known.is_learner and any(more[1:2])
+            self._set_release(more[0])
+        is_replica = known.is_learner and any(more[1:2]) and more[0] >= REPLICA_RELEASE
         member = replace(known, name=name, client_urls=tuple(client_urls), is_replica=is_replica)
         self._state.members[member_id] = member
         self._store.save_member(member)
         return self.progress.revision
+
+    def _set_release(self, release: int) -> None:
+        """Record the members' common feature level.
+
+        When the first member below REPLICA_RELEASE comes or the last one goes, all replicas become
+        ordinary learners until they publish again. Such a member does not track the replicas, and
+        this gives it the same list as the others once it is upgraded.
+        """
+        state = self._state
+        if (release >= REPLICA_RELEASE) != (state.release >= REPLICA_RELEASE):
+            for member in [one for one in state.members.values() if one.is_replica]:
+                state.members[member.id] = learner = replace(member, is_replica=False)
+                self._store.save_member(learner)
+        state.release = release
+        self._store.save_release(release)
 
 
 def _changes_data(op: int, data: bytes) -> bool:
