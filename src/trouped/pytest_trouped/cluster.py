@@ -103,6 +103,23 @@ class Cluster(LocalCluster[ClusterMember]):
         """Injects client faults into all running members. They need --enable-faults."""
         return ClientFaults(lambda: [member.view for member in self.members if member.running])
 
+    @property
+    def voters(self) -> list[ClusterMember]:
+        """The members other than read replicas."""
+        return [member for member in self.members if not member.is_replica]
+
+    def add_replica(self, name: str = "r1", flags: Sequence[str] = ()) -> ClusterMember:
+        """Add a read replica, start it, and return it once it serves. Raises ClusterError.
+
+        It runs the leader's program on loopback, with `flags` after those of the other members.
+        """
+        if any(member.name == name for member in (*self.members, *self._removed)):
+            raise UsageError(f"the name {name!r} is taken; pass another one")
+        leader = self.leader()
+        replica = ClusterMember(self.folder / name, name, leader.binary, [*self._flags, *flags])
+        self._start_replica(replica, leader)
+        return replica
+
     def add(self, name: str, through: ClusterMember, *, learner: bool = False) -> ClusterMember:
         """Add a member by calling MemberAdd on `through`, and return it without starting it.
 
@@ -200,19 +217,20 @@ class Cluster(LocalCluster[ClusterMember]):
         """Ask the members once who leads, and return the leader that a majority names.
 
         Returns None if there is no majority for one leader, or if that leader did not answer. If
-        `among` is given, only those members are asked, but a majority of the whole cluster is still
+        `among` is given, only those members are asked, but a majority of all voters is still
         required.
         """
         by_id: dict[int, ClusterMember] = {}
         named: dict[tuple[int, int], int] = {}
         for member in self.members if among is None else among:
-            status = self.status(member, LOOK_SECONDS) if member.running else None
+            is_asked = member.running and not member.is_replica
+            status = self.status(member, LOOK_SECONDS) if is_asked else None
             if status is not None:
                 by_id[status.header.member_id] = member
                 key = (status.raftTerm, status.leader)
                 named[key] = named.get(key, 0) + 1
         for (_, leader), count in named.items():
-            if leader in by_id and count > len(self.members) // 2:
+            if leader in by_id and count > len(self.voters) // 2:
                 return by_id[leader]
         return None
 
@@ -222,9 +240,9 @@ class Cluster(LocalCluster[ClusterMember]):
         return self.leader_now(others) in others
 
     def followers(self) -> list[ClusterMember]:
-        """Return the members other than the leader."""
+        """Return the voters other than the leader."""
         leader = self.leader()
-        return [member for member in self.members if member is not leader]
+        return [member for member in self.voters if member is not leader]
 
     def others(self, member: ClusterMember) -> list[ClusterMember]:
         """Return all members except `member`."""
