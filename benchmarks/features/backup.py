@@ -3,6 +3,8 @@
 One trouped member archives to a directory and the other does not. The load alternates between
 them. Each run waits until the backup has caught up, so no upload is charged to the other member.
 The backup is then restored from its first, empty snapshot, which replays every put.
+
+With --encrypted-mb, it compares an encrypted backup and restore with plain ones instead.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import bench
+from benchmarks.features.encrypted_backup import compare_encryption
 from benchmarks.report import tables
 from benchmarks.servers.children import tied_to_parent
 from benchmarks.servers.clusters import members
@@ -32,7 +35,12 @@ IN_FLIGHT: Final = (1, 100, 1000)
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark."""
-    given = bench.feature_parser(__doc__, pairs=3, seconds=2.0).parse_args(arguments)
+    parser = bench.feature_parser(__doc__, pairs=3, seconds=2.0)
+    parser.add_argument("--encrypted-mb", type=int, help="the size of the store's values")
+    given = parser.parse_args(arguments)
+    if given.encrypted_mb:
+        print(compare_encryption(given.encrypted_mb, given.pairs))
+        return 0
     plain = Server.named("trouped")
     rows = []
     with tempfile.TemporaryDirectory() as folder:
