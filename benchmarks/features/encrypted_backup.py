@@ -31,7 +31,7 @@ BACKUP_SECONDS_MAX: Final = 600
 
 
 def compare_encryption(megabytes: int, pairs: int) -> str:
-    """Return a table of the median times of plain and encrypted runs, which take turns to go first."""
+    """Return a table of the median times of plain and encrypted runs. Their order alternates."""
     identity = x25519.Identity.generate()
     with members([Server.named("trouped")]) as (member,):
         _fill(member, megabytes)

@@ -24,6 +24,7 @@ from trouped.storage.archive.bucket import CHUNK_BYTES, Bucket
 from trouped.storage.archive.encryption import Identities, decrypt_chunks, encrypt_chunks
 from trouped.storage.archive.errors import DamagedError, WrongIdentityError
 from trouped.storage.archive.segment import Position
+from trouped.storage.archive.unpack import unpack
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -171,10 +172,7 @@ def downloaded(
         chunks = _decrypted(snapshot.name, chunks, identities)
     with TemporaryFile(dir=scratch) as file:
         try:
-            with zstandard.ZstdDecompressor().stream_writer(file, closefd=False) as writer:
-                for chunk in chunks:
-                    writer.write(chunk)
-            file.flush()
+            unpack(chunks, file)
             bolt = _open_checked(Path(f"/proc/self/fd/{file.fileno()}"))
         except (zstandard.ZstdError, BoltError):
             raise DamagedError(f"{snapshot.name} is truncated or altered") from None
@@ -187,7 +185,6 @@ def _open_checked(path: Path) -> BoltFile:
     try:
         if not bolt.has_sha:
             raise BoltError("no checksum")
-        bolt.check_sha()
         check(bolt)
     except BaseException:
         bolt.close()

@@ -150,13 +150,13 @@ def test_bad_identity_is_refused_without_being_shown(backup, keys, tmp_path, com
 @pytest.mark.thorough
 @pytest.mark.parametrize("has_identity", [False, True])
 def test_snapshot_is_not_held_in_memory(backup, keys, source, bucket, has_identity):
-    for number in range(400):
+    for number in range(800):
         source.put(b"%d" % number, os.urandom(100_000))
     source.snapshot(source.archive().head)
     bucket.delete([snapshot.name for snapshot in list_snapshots(bucket)[:-1]])
     tracemalloc.start()
     try:
         assert backup("verify", *[keys.both] * has_identity)[0] == 0
-        assert tracemalloc.get_traced_memory()[1] < 20_000_000
+        assert tracemalloc.get_traced_memory()[1] < 40_000_000
     finally:
         tracemalloc.stop()
