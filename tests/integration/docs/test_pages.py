@@ -27,7 +27,10 @@ FOREIGN = {
 }  # fmt: skip
 """Options of etcdctl, pip, pytest, docker, helm, kubectl and systemctl that the pages use."""
 SUFFIXES = "py|md|yaml|toml|cfg|sh|proto"
-NOT_OURS = {"certificates.sh", "member/replaced-INDEX"}
+NOT_OURS = {
+    *("certificates.sh", "member/replaced-INDEX"),
+    *("segments/N", "copies/", "copies/SESSION", "copies/SESSION.encrypted"),
+}
 """Files that the reader, or a member, writes."""
 
 
