@@ -48,8 +48,9 @@ def read_join_info(data_dir: Path) -> JoinInfo:
 
 def promotes_itself(context: ActorContext) -> bool:
     """Return whether this member, while it is a learner, proposes its own promotion."""
-    has_joined = context.config.manage_members and has_join_info(context.data_dir)
-    return has_joined and read_join_info(context.data_dir).promotes_itself
+    if not context.config.manage_members or context.config.read_replica:
+        return False
+    return has_join_info(context.data_dir) and read_join_info(context.data_dir).promotes_itself
 
 
 def delete_join_info(data_dir: Path) -> None:

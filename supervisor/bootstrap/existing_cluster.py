@@ -1,6 +1,7 @@
 """Checks that the flags of a joining member match the cluster that it wants to join.
 
-The rules and the error messages are the same as etcd's.
+The rules and the error messages are the same as etcd's. In addition, --initial-cluster may omit
+read replicas, and a replica that has lost its data may still have the list of its first start.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Final
 
 from trouped.kv.identity import member_id
 from trouped.kv.version import VERSION
+from trouped.policy.join.recognition import added_as_voter
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.url_compare import difference
@@ -32,17 +34,29 @@ def identify(config: Config, heard: MemberListReply, resolve: Callable[[str], st
     of a host name, or "" if the name has none.
     """
     members = sorted(heard.announcement.members, key=lambda member: member.id)
+    listed = [sorted(urls) for urls in config.initial_cluster.values()]
+    expected = [one for one in members if not one.is_replica or sorted(one.urls) in listed]
     try:
-        own = _match(config, members, resolve)
+        own = _former_self(config, members) or _match(config, expected, resolve)
     except ValueError as error:
         shown = describe(heard.cluster_id, members)
         raise ConfigError.at_start(f"error validating peerURLs {shown}: {error}") from None
     version = heard.announcement.cluster_version  # 0 until a new cluster has set its version
     if version and not _OLDEST <= version <= _NEWEST:
         raise ConfigError.at_start("incompatible with current running cluster")
-    if sum(member.is_learner for member in members) > config.max_learners:
+    if config.read_replica and not own.is_learner:
+        raise ConfigError.at_start(added_as_voter(own.id))
+    learners = sum(member.is_learner and not member.is_replica for member in members)
+    if learners > config.max_learners and not config.read_replica:
         raise ConfigError.at_start("membership: too many learner members in cluster")
     return own
+
+
+def _former_self(config: Config, members: Iterable[PeerMember]) -> PeerMember | None:
+    """Return the read replica that has this member's name and peer URLs, if there is one."""
+    own = config.name, sorted(config.initial_cluster[config.name])
+    found = (one for one in members if one.is_replica and (one.name, sorted(one.urls)) == own)
+    return next(found, None)
 
 
 def _match(

@@ -14,7 +14,7 @@ Nothing is changed until all checks have passed.
 etcd lets a member that has lost its data rejoin under its old ID, which can lose writes that the
 member had acknowledged. trouped rejects a member that has lost its data, whether it starts as a
 joining or as an initial member. The safe way to bring it back is to remove it from the cluster and
-add it again.
+add it again. A read replica has the leader do that, as under --manage-members (managed.py).
 """
 
 from __future__ import annotations
@@ -57,17 +57,18 @@ def bootstrap(
     listeners: Sequence[BoundSocket],
     sink: LogSink,
     resolve: Callable[[str], str] | None = None,
-) -> None:
+) -> int | None:
     """Ask the peers whether this member, which has no data yet, may start.
 
     Raises ConfigError with etcd's error message if it may not. `listeners` are this member's
-    listening sockets for peers.
+    listening sockets for peers. Returns the cluster's ID if this member is a read replica that has
+    lost its data, and so needs a new member ID first.
     """
     others = {name: urls for name, urls in config.initial_cluster.items() if name != config.name}
     if config.is_new_cluster:
         if others and not config.unsafe_rejoin:
             _check_initial_member(config, others, listeners, sink)
-        return
+        return None
     dial = 1.0 + config.election_timeout_ms / 1000
     timeouts = QueryTimeouts(connection=ANSWER_SECONDS, answer=ANSWER_SECONDS, dial=dial)
     outcome = _query_peers(config, others, listeners, sink, timeouts)
@@ -77,6 +78,8 @@ def bootstrap(
         raise ConfigError.at_start(NO_PEER_ANSWERED)
     members, cluster_id = outcome.heard.announcement.members, outcome.heard.cluster_id
     own = identify(config, outcome.heard, resolve or retrying_resolver(sink.log))
+    if own.is_replica and config.read_replica:
+        return cluster_id
     if not config.unsafe_rejoin:
         _reject_if_data_lost(own, sink)
     origin = outcome.heard.announcement.origin
@@ -87,6 +90,7 @@ def bootstrap(
         **{"local-member-id": f"{own.id:x}", "cluster-id": f"{cluster_id:x}"},
         members=[one.name or f"{one.id:x}" for one in members],
     )
+    return None
 
 
 def _check_initial_member(

@@ -38,13 +38,16 @@ LINGER_SECONDS: Final = 3 * ROUND_SECONDS
 REFUSED: Final = "cannot join the cluster"
 
 
-def found_or_join(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> Config:
+def found_or_join(
+    config: Config, listeners: Sequence[BoundSocket], sink: LogSink, returns_to: int | None = None
+) -> Config:
     """Block until this member may start, and return its configuration. Raises StartError.
 
-    `listeners` are this member's listening sockets for peers.
+    `listeners` are this member's listening sockets for peers. `returns_to` is the ID of a cluster
+    that is already known to list this member as a read replica.
     """
     _check_database_unused(config)
-    joiner, log = _make_joiner(config), SupervisorLogger(sink)
+    joiner, log = _make_joiner(config, returns_to), SupervisorLogger(sink)
     with (
         peer_settings(config, listeners, log) as settings,
         closing(JoinChannel(settings, joiner, log)) as channel,
@@ -81,15 +84,17 @@ def _check_database_unused(config: Config) -> None:
             )
 
 
-def _make_joiner(config: Config) -> Joiner:
+def _make_joiner(config: Config, returns_to: int | None) -> Joiner:
     cluster, data_dir = config.initial_cluster, Path(config.data_dir)
-    is_founder = config.is_new_cluster and config.name in cluster
+    is_founder = config.is_new_cluster and config.name in cluster and not config.read_replica
     advertised = tuple(sorted(map(str, config.initial_advertise_peer_urls)))
     urls = cluster[config.name] if is_founder else advertised
     if not fits_request(config.name, urls):
         limits = f"a --name and 1 to {REPLY_URLS_MAX} peer URLs, of at most 2 KiB together"
         raise StartError(f"--manage-members needs {limits}", REFUSED)
-    flags = JoinFlags(config.name, urls, cluster, config.initial_cluster_token)
+    flags = JoinFlags(
+        config.name, urls, cluster, config.initial_cluster_token, config.read_replica, returns_to
+    )
     founding = None
     # Join information without a Raft log is left by a join that was interrupted.
     if is_founder and not has_join_info(data_dir):

@@ -72,8 +72,9 @@ def _wait_for_quorum(config: Config, listeners: Sequence[BoundSocket], sink: Log
     """Return "" once the leader would replace this member, or else why it does not."""
     urls = tuple(sorted(map(str, config.initial_advertise_peer_urls)))
     election_seconds, began = config.election_timeout_ms / 1000, env.monotonic()
+    token = config.initial_cluster_token
     joiner = Joiner(
-        JoinFlags(config.name, urls, config.initial_cluster, config.initial_cluster_token),
+        JoinFlags(config.name, urls, config.initial_cluster, token, config.read_replica),
         None,
         new_id=lambda: env.random().randrange(IDS.start, IDS.stop),
         election_seconds=election_seconds,

@@ -400,6 +400,13 @@ def check_bootstrap(config: Config, resolve: Callable[[str], str] | None = None)
     _check_readable(config)
     _check_utf8("initial-cluster", config.initial_cluster_text)
     cluster = config.initial_cluster
+    would_found = config.is_new_cluster and not config.manage_members
+    if config.read_replica and (would_found or config.discovery_endpoints):
+        raise ConfigError.at_start(
+            "a read replica cannot found a cluster: list running members in --initial-cluster, "
+            "and set --manage-members, or run `member add --learner` and set "
+            "--initial-cluster-state=existing"
+        )
     if config.discovery_endpoints:
         if not config.is_new_cluster:
             text = "discovery URL should not be set when joining existing initial cluster"

@@ -282,7 +282,10 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     if len(config.initial_cluster) > 1 or not config.is_new_cluster:
         from trouped.supervisor.bootstrap.join import bootstrap
 
-        bootstrap(config, peer, sink)
+        if (cluster_id := bootstrap(config, peer, sink)) is not None:
+            from trouped.supervisor.bootstrap.managed import found_or_join
+
+            return found_or_join(config, peer, sink, returns_to=cluster_id)
     return config
 
 

@@ -28,6 +28,7 @@ from trouped.kv.errors import (
     MEMBER_NOT_FOUND,
     MEMBER_NOT_LEARNER,
     PEER_URL_EXIST,
+    REPLICA_NOT_PROMOTED,
     TOO_MANY_LEARNERS,
     EtcdError,
 )
@@ -121,7 +122,7 @@ def check_member_change(
     """Raise EtcdError if a change is invalid, as etcd's ValidateConfigurationChange does.
 
     The last voter can never be removed, whatever the command-line flags, because no quorum would
-    remain.
+    remain. Read replicas do not count towards `learners_max`, and cannot be promoted.
     """
     member, known = change.member, members.get(change.member.id)
     if member.id in past.removed:
@@ -130,8 +131,8 @@ def check_member_change(
         if known is not None:
             raise EtcdError(MEMBER_EXIST)
         _check_urls(members, member)
-        learners = sum(other.is_learner for other in members.values())
-        if member.is_learner and learners >= learners_max:
+        learners = sum(other.is_learner and not other.is_replica for other in members.values())
+        if member.is_learner and not member.is_replica and learners >= learners_max:
             raise EtcdError(TOO_MANY_LEARNERS)
         return
     if known is None:
@@ -140,6 +141,8 @@ def check_member_change(
         _check_urls(members, member)
     elif change.kind == "promote" and not known.is_learner:
         raise EtcdError(MEMBER_NOT_LEARNER)
+    elif change.kind == "promote" and known.is_replica:
+        raise EtcdError(REPLICA_NOT_PROMOTED)
     elif change.kind == "remove" and not known.is_learner and len(voters(members)) == 1:
         raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
 

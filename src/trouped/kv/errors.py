@@ -346,6 +346,12 @@ DATA_DELETED: Final = _error(
     "trouped: this member's data was deleted or replaced; restart the member, but to keep its "
     "data, first run `troupectl snapshot rescue FILE` on its machine",
 )
+REPLICA_NOT_PROMOTED: Final = _error(
+    81,
+    Code.FAILED_PRECONDITION,
+    "trouped: the member is a read replica; to make it a voter, first restart it without "
+    "--read-replica",
+)
 
 TIMEOUTS: Final = frozenset(
     {

@@ -47,7 +47,7 @@ def encode_request(request: JoinRequest) -> bytes:
     """Return the payload of an ASK frame that carries a JoinRequest."""
     fields = (
         *(request.member_id, request.name, request.sent_at, _step_fields(request.consent)),
-        *(request.cluster_id, request.has_data),
+        *(request.cluster_id, request.has_data, request.is_replica),
     )
     return MemberListRequest(request.peer_urls, msgpack.packb(fields)).encode()
 
@@ -58,14 +58,21 @@ def decode_request(asked: MemberListRequest) -> JoinRequest:
         if len(asked.join) + sum(map(len, asked.urls)) > REQUEST_BYTES_MAX:
             raise ValueError("too long")
         member_id, name, sent_at, consent, *added = msgpack.unpackb(asked.join)
-        cluster_id, has_data, *_ = added or (None, False)
+        cluster_id, has_data, *later = added or (None, False)
         urls = tuple(sorted(str(parse_url(url)) for url in asked.urls))
         if _unsigned(member_id) not in IDS or not _typed(name, str) or not urls:
             raise ValueError("no ID, name or URL")
         if cluster_id is not None:
             _unsigned(cluster_id)
         return JoinRequest(
-            member_id, name, urls, _time(sent_at), _step(consent), cluster_id, bool(has_data)
+            member_id,
+            name,
+            urls,
+            _time(sent_at),
+            _step(consent),
+            cluster_id,
+            bool(has_data),
+            is_replica=any(later[:1]),
         )
     except _MALFORMED as error:
         raise ValueError("malformed join request") from error
@@ -89,6 +96,7 @@ def encode_report(report: JoinReport) -> bytes:
         [(one.id, one.peer_urls) for one in report.removed],
         report.token_digest,
         report.log_end,
+        report.release,
     )
     members = to_peer_members(report.members)
     return MemberAnnouncement(
@@ -100,7 +108,7 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
     """Return the JoinReport in a member list. Raises ValueError."""
     try:
         sender, flags, responding, step, obstacle, *added = msgpack.unpackb(announcement.join)
-        removed, digest, log_end, *_ = added or ((), "", None)
+        removed, digest, log_end, *later = added or ((), "", None)
         joiner_id, sent_at, name, member_id, cluster_id, *_ = sender
         may_found, is_leader, hears_predecessor, is_id_removed, *_ = flags
         if obstacle is not None:
@@ -124,6 +132,7 @@ def decode_report(announcement: MemberAnnouncement) -> JoinReport:
             removed=tuple(_removed(*one) for one in removed),
             token_digest=_typed(digest, str),
             log_end=None if log_end is None else _log_end(*log_end),
+            release=_unsigned(later[0]) if later else 0,
             origin=announcement.origin,
         )
     except _MALFORMED as error:

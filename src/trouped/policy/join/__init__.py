@@ -10,7 +10,7 @@ lead to one of two outcomes. Only reports from the joiner's own cluster count (r
 
 1. The leader removes the joiner's *predecessor*, the member that has the joiner's name.
 2. The leader adds the joiner as a learner. The joiner then starts its actors and catches up.
-3. The learner proposes its own promotion.
+3. The learner proposes its own promotion, unless it is a read replica.
 
 A joiner picks a random member ID and does not store it before step 2 has been applied. No ID is
 therefore ever used with two different disks, which is what Raft's safety depends on. The same rule

@@ -16,6 +16,9 @@ Rules:
 7. A copy of a cluster has its ID and token, and may list its addresses. A joiner therefore joins
    only a history (policy/origin/) that it has found at an address in its flags, and waits while
    several answer. It takes no addresses from a member that may be about to force a new cluster.
+8. A joiner never waits for a read replica, and ignores its report once the leader has reported.
+9. A joiner that is to be a read replica consents only if the leader reports that the cluster
+   supports replicas. An older leader would take it for a future voter.
 """
 
 from __future__ import annotations
@@ -27,8 +30,16 @@ from typing import Final, TypeAlias
 
 from trouped.base.records import frozen
 from trouped.kv.cluster import Member
-from trouped.policy.join.protocol import CONTACTS_MAX, JoinReport, JoinRequest, Obstacle, Step
-from trouped.policy.join.recognition import JoinFlags, is_unused, mismatch
+from trouped.kv.version import REPLICA_RELEASE
+from trouped.policy.join.protocol import (
+    CONTACTS_MAX,
+    NO_REPLICAS_YET,
+    JoinReport,
+    JoinRequest,
+    Obstacle,
+    Step,
+)
+from trouped.policy.join.recognition import JoinFlags, added_as_voter, is_unused, mismatch
 from trouped.policy.origin.identity import UNKNOWN, Origin, conflict
 
 LISTEN_ELECTIONS: Final = 2
@@ -54,7 +65,7 @@ class Found:
 class Joined:
     """The decision to start as a member that the cluster has added.
 
-    The member `promotes_itself` unless an operator has added it.
+    The member `promotes_itself` unless an operator has added it, or it is a read replica.
     """
 
     member_id: int
@@ -130,6 +141,7 @@ class Joiner:
         """
         urls = self._flags.peer_urls
         request = JoinRequest(self.member_id, self.name, urls, now, None, self._cluster_id)
+        request = replace(request, is_replica=self._flags.is_replica)
         for url in self.contacts:
             is_leader = url in self._leader_urls
             yield url, replace(request, consent=self._consent) if is_leader else request
@@ -279,6 +291,7 @@ class Joiner:
         return sorted(founding.ids_by_name.keys() - agreed - {self.name})
 
     def _join(self, reports: list[JoinReport], now: float) -> Joined | Step | Obstacle:
+        reports = _without_replicas(reports)
         if not reports:
             asked = ", ".join(self.contacts) or "any known peer URL"
             return Obstacle(f"no member with data answers at {asked}")
@@ -295,12 +308,15 @@ class Joiner:
             return Obstacle("another process with this name has removed this one")
         newest = max(reports, key=lambda report: report.index)
         if own := self._own_entry(newest):
-            return Joined(own.id, newest.cluster_id, newest.members, origin=newest.origin)
+            promotes_itself = not self._flags.is_replica
+            return Joined(own.id, newest.cluster_id, newest.members, promotes_itself, newest.origin)
         leaders = [report for report in reports if report.is_leader]
         leader = max(leaders, key=lambda report: (report.sent_at, report.index), default=None)
         answered = {report.member_id for report in reports}
         if added := self._added_by_operator(newest):
-            others = {member.id for member in newest.members} - {added.id}
+            if self._flags.is_replica and not added.is_learner:
+                return Obstacle(added_as_voter(added.id), is_final=True)
+            others = {one.id for one in newest.members if not one.is_replica} - {added.id}
             if leader is not None or others <= answered:
                 return Joined(added.id, newest.cluster_id, newest.members, False, newest.origin)
         if leader is None and now < self._listens_until:  # it may not have been asked yet
@@ -326,15 +342,24 @@ class Joiner:
 
     def _leaders_step(self, leader: JoinReport, reports: list[JoinReport]) -> Step | Obstacle:
         """Return the leader's step if all other reports allow it (rule 4)."""
+        if self._flags.is_replica and leader.release < REPLICA_RELEASE:
+            return Obstacle(NO_REPLICAS_YET)
         if leader.step is None:
             return leader.obstacle or Obstacle("the leader has not decided yet")
         for report in reports:
             if report.hears_predecessor and leader.step.kind == "remove":
                 return Obstacle(f"{report.name} still hears from the member that has this name")
-        answered = {report.member_id for report in reports}
+        awaited = set(leader.responding) - {report.member_id for report in reports}
         for member in leader.members:
             if member.id == leader.member_id:
                 self._leader_urls = member.peer_urls
-            if member.id in leader.responding and member.id not in answered:
+            if member.id in awaited and not member.is_replica:
                 return Obstacle(f"member {member.name or format(member.id, 'x')} does not answer")
         return leader.step
+
+
+def _without_replicas(reports: list[JoinReport]) -> list[JoinReport]:
+    """Drop the reports of the members that a leader lists as read replicas (rule 8)."""
+    listed = (member for report in reports if report.is_leader for member in report.members)
+    replicas = {member.id for member in listed if member.is_replica}
+    return [report for report in reports if report.is_leader or report.member_id not in replicas]

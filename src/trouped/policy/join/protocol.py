@@ -17,6 +17,7 @@ from trouped.policy.origin.identity import UNKNOWN, Origin
 
 CONTACTS_MAX: Final = 64
 """The limit on the peer URLs that a process asks, and on the reports that it keeps."""
+NO_REPLICAS_YET: Final = "a read replica needs trouped 0.8 or later on every member"
 
 
 @frozen
@@ -52,6 +53,8 @@ class JoinRequest:
     """The cluster that the sender has recognised as its own, or 0. Release 0.3 sends None."""
     has_data: bool = False
     """Whether the sender is no joiner, but the member `member_id` in a survey (survey.py)."""
+    is_replica: bool = False
+    """Whether the joiner wants to be a read replica. Releases before 0.8 ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +91,8 @@ class JoinReport:
     """The digest of the sender's cluster token, or "" if the sender does not know the token."""
     log_end: tuple[int, int] | None = None
     """The term and index of the sender's last Raft entry, if the sender is itself in a survey."""
+    release: int = 0
+    """The feature level that the sender's cluster supports. Releases before 0.8 report none."""
     origin: Origin = UNKNOWN
     """The origin of the sender's history."""
     asked_url: str = ""

@@ -1,13 +1,15 @@
 """Decides whether a cluster that a joiner hears from is the one that its flags describe.
 
 A mistyped or reused address can lead to any cluster, so an answer alone proves nothing. The joiner
-recognises a cluster in three cases:
+recognises a cluster in four cases:
 
 1. The cluster has the ID that follows from --initial-cluster and --initial-cluster-token.
 2. The cluster has the joiner's token, and its members fit --initial-cluster. The second condition
    separates most clusters that share a token, as all clusters with the default token do.
 3. The joiner has no token of its own, and lists exactly the members of a cluster in which
    `etcdctl member add` has created an entry for it. That command prints no token.
+4. The joiner is a read replica without --manage-members, and has just found itself in that
+   cluster's member list by etcd's procedure, which uses no token either.
 
 There are two proofs of a cluster's token. The ID of an initial member is a hash of its peer URLs
 and the token, and a cluster remembers the IDs and URLs of removed members too. This proof fails
@@ -42,14 +44,25 @@ def is_unused(member: Member, peer_urls: Iterable[str]) -> bool:
     return not has_started and sorted(member.peer_urls) == sorted(peer_urls)
 
 
+def added_as_voter(member: int) -> str:
+    """Return why a read replica cannot start under the entry that an operator has created."""
+    return (
+        f"member {member:x} is a voter, and cannot be a read replica: remove it and add it again "
+        "with --learner, or start without --read-replica"
+    )
+
+
 @frozen
 class JoinFlags:
-    """A joiner's --name, peer URLs, --initial-cluster and --initial-cluster-token."""
+    """A joiner's --name, peer URLs, --initial-cluster, its token and --read-replica."""
 
     name: str
     peer_urls: tuple[str, ...]
     initial_cluster: Mapping[str, Sequence[str]]
     token: str
+    is_replica: bool = False
+    returns_to: int | None = None
+    """The ID of the cluster in case 4."""
 
     @property
     def seeds(self) -> list[Member]:
@@ -76,6 +89,8 @@ def mismatch(
     """
     if cluster == cluster_id(flags.initial_ids().values()) or _has_invited(flags, members):
         return ""
+    if cluster == flags.returns_to:
+        return ""
     is_founded_with_token = any(
         one.id == member_id(one.peer_urls, flags.token) for one in (*members, *removed)
     )
@@ -86,6 +101,7 @@ def mismatch(
 
 def _has_invited(flags: JoinFlags, members: Sequence[Member]) -> bool:
     listed = sorted(sorted(urls) for urls in flags.initial_cluster.values())
+    members = [one for one in members if not one.is_replica or sorted(one.peer_urls) in listed]
     return (
         flags.token == DEFAULT_TOKEN
         and listed == sorted(sorted(one.peer_urls) for one in members)
@@ -101,5 +117,6 @@ def _fits(seeds: Sequence[Member], members: Sequence[Member], removed: Sequence[
     known = {url for one in (*members, *removed) for url in one.peer_urls}
     listed = {(seed.name, url) for seed in seeds for url in seed.peer_urls}
     known_seeds = sum(not known.isdisjoint(seed.peer_urls) for seed in seeds)
-    named = sum(any((one.name, url) in listed for url in one.peer_urls) for one in members)
-    return len(seeds) < 2 or 2 * known_seeds > len(seeds) or 2 * named > len(members)
+    core = [one for one in members if not one.is_replica]
+    named = sum(any((one.name, url) in listed for url in one.peer_urls) for one in core)
+    return len(seeds) < 2 or 2 * known_seeds > len(seeds) or 2 * named > len(core)

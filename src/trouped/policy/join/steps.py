@@ -2,30 +2,41 @@
 
 Rules:
 
-1. Only a leader that runs with --manage-members acts for a joiner.
+1. Only a leader that runs with --manage-members acts for a joiner. Any leader replaces a read
+   replica at its own address, which changes nothing for the voters.
 2. With authentication on, the joiner must have passed peer mTLS or presented a CURVE key, because a
    member can read and change all data.
 3. A quorum of the present voters, not counting the predecessor, must have been responding for an
    election timeout.
 4. The predecessor is removed only after it has been silent for a while. The wait is longer if the
    joiner has another address, because the predecessor may then merely be restarting.
-5. One joiner is served at a time, until it has been promoted.
+5. One joiner is served at a time, until it has been promoted. Read replicas take no turn, and no
+   joiner waits for one.
 6. A joiner's consent counts only if it names this cluster, which the joiner has then recognised as
    its own.
 7. A step is proposed only once the leader has applied all that was committed when it was offered.
    The leader could otherwise miss that authentication has been enabled.
+8. A replacement keeps the role: no read replica replaces a voter, and only a replica replaces one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from hashlib import sha256
 from typing import Final
 
 from trouped.base.records import frozen
 from trouped.kv.cluster import Member, MemberChange, Past, voters
-from trouped.kv.version import TOO_OLD
-from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step, removed_members
+from trouped.kv.version import REPLICA_RELEASE, TOO_OLD
+from trouped.policy.join.protocol import (
+    NO_REPLICAS_YET,
+    JoinReport,
+    JoinRequest,
+    Obstacle,
+    Step,
+    removed_members,
+)
 from trouped.policy.origin.identity import Origin
 from trouped.policy.reconfiguration import quorum
 
@@ -63,6 +74,8 @@ class LocalState:
     authenticates_peers: bool
     token_digest: str
     origin: Origin
+    release: int
+    """The feature level that all members support."""
 
 
 def predecessor_of(members: Mapping[int, Member], request: JoinRequest) -> Member | None:
@@ -81,6 +94,23 @@ def predecessor_of(members: Mapping[int, Member], request: JoinRequest) -> Membe
 
 def _shares_url(member: Member, request: JoinRequest) -> bool:
     return not set(member.peer_urls).isdisjoint(request.peer_urls)
+
+
+def _return_id(request: JoinRequest) -> int:
+    """Return the request ID for the removal of a read replica's predecessor.
+
+    It is a digest of the joiner's identity. Any later leader can therefore see from the applied
+    requests that this very joiner is halfway through a replacement (rule 1).
+    """
+    digest = sha256(repr((request.member_id, request.name, request.peer_urls)).encode()).digest()
+    return int.from_bytes(digest[:8]) >> 1 | 1
+
+
+def _is_returning(request: JoinRequest, old: Member | None, past: Past) -> bool:
+    """Return whether the joiner is a read replica that replaces itself at the same address."""
+    if old is None:
+        return request.is_replica and _return_id(request) in past.requests
+    return request.is_replica and old.is_replica and set(old.peer_urls) == set(request.peer_urls)
 
 
 def _label(member: Member) -> str:
@@ -137,6 +167,7 @@ class JoinSteps:
             removed=removed_members(state.past),
             token_digest=state.token_digest,
             origin=state.origin,
+            release=state.release,
         )
         if request.has_data:
             return report, None
@@ -148,14 +179,19 @@ class JoinSteps:
         obstacle = self._refusal(request, old, state) or self._delay(request, old, state, now)
         if obstacle is not None:
             return replace(report, obstacle=obstacle), None
-        member = old or Member(request.member_id, request.name, request.peer_urls, is_learner=True)
+        new = Member(request.member_id, request.name, request.peer_urls, is_learner=True)
+        member = old or replace(new, is_replica=request.is_replica)
         step = Step("remove" if old else "add", member.id, state.past.newest)
         if request.consent != step or request.cluster_id != state.cluster_id:
             self._offered_index = state.committed_index
             return replace(report, step=step), None
         if state.index < self._offered_index:
             return replace(report, step=step), None
-        self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
+        if not request.is_replica:
+            self._turn = (request.name, now + TURN_ELECTIONS * self._election_seconds)
+        elif old is not None and _is_returning(request, old, state.past):
+            change = MemberChange("remove", old, _return_id(request), step.after)
+            return replace(report, step=step), change
         return replace(report, step=step), self._change(step, member)
 
     def promotion(self, state: LocalState) -> MemberChange | None:
@@ -165,7 +201,7 @@ class JoinSteps:
         its last ping.
         """
         own, leader = state.members.get(state.member_id), state.peers.get(state.leader)
-        if own is None or not own.is_learner or not own.client_urls:
+        if own is None or not own.is_learner or own.is_replica or not own.client_urls:
             return None
         if leader is None or leader.responding_seconds is None:
             return None
@@ -194,7 +230,7 @@ class JoinSteps:
         """Return the obstacle that only an operator can remove, if there is one."""
         others = [member for member in state.members.values() if member is not old]
         reason = ""
-        if not self._is_enabled:
+        if not (self._is_enabled or _is_returning(request, old, state.past)):
             reason = f"the leader, {self._name}, runs without --manage-members: set it everywhere"
         elif request.cluster_id is None:
             reason = f"this member {TOO_OLD}"
@@ -210,6 +246,16 @@ class JoinSteps:
             )
         elif old and not _shares_url(old, request) and any(m.name == old.name for m in others):
             reason = f"several members are named {old.name}: give each member its own --name"
+        elif old and old.is_replica and not request.is_replica:
+            reason = (
+                f"member {_label(old)} is a read replica: set --read-replica, or remove it with "
+                "troupectl leave to join as a voter"
+            )
+        elif old and request.is_replica and not old.is_learner:
+            reason = (
+                f"member {_label(old)} is a voter: start without --read-replica, or remove it with "
+                "troupectl leave to join as a read replica"
+            )
         return Obstacle(reason, is_final=True) if reason else None
 
     def _delay(
@@ -224,7 +270,9 @@ class JoinSteps:
         name, until = self._turn
         if name != request.name and now < until:
             return Obstacle(f"member {name} is joining, and members join one at a time")
-        learners = [member for member in others if member.is_learner]
+        if request.is_replica:
+            return Obstacle(NO_REPLICAS_YET) if state.release < REPLICA_RELEASE else None
+        learners = [member for member in others if member.is_learner and not member.is_replica]
         if len(learners) < self._learners_max:
             learners = [member for member in learners if not member.client_urls]
         if learners:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.policy.joining import CLUSTER_ID, DEAD, HEALTHY, member, state, steps
 from trouped.kv.cluster import Member, MemberChange, Past
-from trouped.kv.version import TOO_OLD
+from trouped.kv.version import RELEASE, TOO_OLD
 from trouped.policy.join.protocol import JoinReport, JoinRequest, Obstacle, Step
 from trouped.policy.join.steps import JoinSteps, LocalState, Peer, predecessor_of
 from trouped.policy.origin.identity import Origin
@@ -194,6 +194,7 @@ def test_a_report_has_all_that_the_member_knows() -> None:
         removed=(Member(9, "", ("u9",)),),
         token_digest="digest",
         origin=Origin(7),
+        release=RELEASE,
     )
 
 

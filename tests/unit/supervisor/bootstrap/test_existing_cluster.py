@@ -163,3 +163,27 @@ def test_url_lists_are_compared_by_resolved_address(
     one: list[str], two: list[str], found: str
 ) -> None:
     assert difference(one, two, lambda host: "" if host == "no" else "7.7.7.7") == found
+
+
+REPLICA = PeerMember(7, "r1", ("http://127.0.0.1:34007",), True, ("c",), True, is_replica=True)
+
+
+@pytest.mark.parametrize("more", ["", f",r1={REPLICA.urls[0]}"])
+def test_replicas_need_not_be_listed_and_do_not_count_as_learners(more: str) -> None:
+    learner = replace(ADDED, is_learner=True)
+    given = config(f"m1={M1},m2={M2}{more}")
+
+    assert identify(given, heard(FIRST, learner, REPLICA), no_names) == learner
+
+
+def test_a_replica_does_not_start_as_a_member_that_was_added_as_a_voter() -> None:
+    given = config(f"m1={M1},m2={M2}", "--read-replica")
+
+    assert "add it again with --learner" in refusal(given, heard(FIRST, ADDED))
+
+
+def test_a_replica_finds_itself_although_the_members_have_changed() -> None:
+    former = replace(REPLICA, name="m2", urls=(M2,))
+    given = config(f"m1={M1},m2={M2},gone=http://127.0.0.1:34009", "--read-replica")
+
+    assert identify(given, heard(FIRST, former), no_names) == former

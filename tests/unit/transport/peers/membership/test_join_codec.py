@@ -36,12 +36,21 @@ REPORT = JoinReport(
     removed=(Member(3, "", ("http://m3:2380",)),),
     token_digest="ab",
     log_end=(2, 11),
+    release=7,
 )
 
 
 def test_messages_are_decoded_as_they_were_encoded() -> None:
     assert decode_request(MemberListRequest.decode(encode_request(REQUEST))) == REQUEST
     assert decode_report(MemberAnnouncement.decode(encode_report(REPORT))) == REPORT
+
+
+def test_a_read_replica_stays_one_in_a_request_and_in_a_report() -> None:
+    request = replace(REQUEST, is_replica=True)
+    report = replace(REPORT, members=(Member(4, "r1", ("u",), is_learner=True, is_replica=True),))
+
+    assert decode_request(MemberListRequest.decode(encode_request(request))) == request
+    assert decode_report(MemberAnnouncement.decode(encode_report(report))) == report
 
 
 def test_messages_of_release_0_3_lack_the_proofs_of_identity() -> None:
@@ -52,6 +61,7 @@ def test_messages_of_release_0_3_lack_the_proofs_of_identity() -> None:
 
     assert decode_request(asked).cluster_id is None
     assert (report.removed, report.token_digest, report.log_end) == ((), "", None)
+    assert (decode_request(asked).is_replica, report.release) == (False, 0)
 
 
 @pytest.mark.parametrize(
