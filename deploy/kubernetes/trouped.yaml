@@ -20,7 +20,7 @@ spec:
       app.kubernetes.io/name: trouped
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: client}, {port: metrics}]
+    - ports: [{port: client}, {port: replica-client}, {port: metrics}]
     - ports: [{port: peer}]
       from:
         - podSelector:
@@ -38,6 +38,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: trouped
+    matchExpressions: [{key: trouped/read-replica, operator: DoesNotExist}]
 ---
 apiVersion: v1
 kind: Service
@@ -66,7 +67,8 @@ spec:
   selector:
     app.kubernetes.io/name: trouped
   ports:
-    - {name: client, port: 2379}
+    # Read replicas have no port of this name, so only voters become endpoints.
+    - {name: client, port: 2379, targetPort: client}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -110,6 +112,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: trouped
+            matchExpressions: [{key: trouped/read-replica, operator: DoesNotExist}]
       containers:
         - name: trouped
           image: trouped:latest

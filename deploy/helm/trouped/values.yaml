@@ -16,11 +16,14 @@ image:
   # Names of Secrets with the registry's credentials.
   pullSecrets: []
 
-# The number of members, normally 3 or 5. The first three found the cluster, and the others join.
+# The number of voters, normally 3 or 5. The first three found the cluster, and the others join.
 # Before you lower it, run `troupectl leave` for each pod that will go. `helm upgrade` checks that
 # these pods are no longer ready, but `helm rollback` cannot. Afterwards, delete their claims.
 # 0 stops the cluster and keeps its data; return to the same number afterwards.
 replicas: 3
+# The number of read replicas, which serve at NAME-replica: docs/operate/read-replicas.md. Changing
+# it does not touch the voters. They get the voters' other values, except those of the backup.
+readReplicas: 0
 # Whether members without data may found a cluster. Set it to false once the cluster runs, so that
 # members which have all lost their volumes wait instead of serving an empty store.
 bootstrap: true
@@ -73,6 +76,7 @@ tls:
     existingSecret: ""
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
   # TLS for clients. The certificate must name NAME-client.NAMESPACE.svc and *.NAME.NAMESPACE.svc.
+  # With read replicas, it must also name NAME-replica.NAMESPACE.svc.
   # For `kubectl port-forward`, it must also name localhost and 127.0.0.1.
   # Probes and metrics stay in plaintext on port 2381, which serves no keys.
   client:

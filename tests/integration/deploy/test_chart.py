@@ -15,6 +15,8 @@ from tests.support.deploy.chart import (
     CHART,
     NEEDS_HELM,
     ROOT,
+    VARIANTS,
+    Object,
     ToolError,
     only,
     pod_spec,
@@ -29,6 +31,9 @@ RECIPIENT = "age19psjl2fr633xzjkun9veaw7jxhultfdfwvpuy4sn9sj6mtf9vavqtlcgsy"
 MISTAKES = {
     "replicaCount=3": "replicaCount",
     "replicas=-1": "replicas",
+    "readReplicas=-1": "readReplicas",
+    f"readReplicas=1,fullnameOverride={'a' * 45}": "at most 44 characters",
+    "podLabels.trouped/read-replica=a": "selects the read replicas",
     "recovery.survivor=trouped-3": "must name one pod",
     "recovery.survivor=m1": "must name one pod",
     "updateStrategy.rollingUpdate.maxUnavailable=2": "maxUnavailable",
@@ -98,6 +103,62 @@ def test_scaling_changes_neither_pods_nor_certificates() -> None:
     only(three, "StatefulSet")["spec"]["replicas"] = 5
 
     assert three == five
+
+
+@pytest.mark.parametrize("variant", ["cert-manager", "tuned"])
+def test_the_number_of_read_replicas_changes_no_byte_of_other_objects(variant: str) -> None:
+    def documents(count: int) -> list[str]:
+        flags = ("-f-", f"--set=readReplicas={count}")
+        text = run("helm", "template", "trouped", CHART, *flags, stdin=VARIANTS[variant])
+        return [one.strip() for one in text.split("---\n")]
+
+    none, one, three = documents(0), documents(1), documents(3)
+
+    assert [text for text in one if "templates/read-replicas.yaml" not in text] == none
+    assert [text.replace("\n  replicas: 1\n", "\n  replicas: 3\n") for text in one] == three
+
+
+def selected_roles(selector: Object, pods: dict[str, Object]) -> set[str]:
+    """Return the roles of the pod templates that a label selector matches."""
+    absent = selector.get("matchExpressions", [])
+    assert all(one["operator"] == "DoesNotExist" for one in absent)
+    return {
+        role
+        for role, pod in pods.items()
+        if selector["matchLabels"].items() <= pod["metadata"]["labels"].items()
+        and not any(one["key"] in pod["metadata"]["labels"] for one in absent)
+    }
+
+
+def test_read_replicas_share_only_the_voters_domain_and_network_policy() -> None:
+    objects = render("secrets", "readReplicas=2,serviceMonitor.enabled=true")
+    specs = {(one["kind"], one["metadata"]["name"]): one.get("spec") for one in objects}
+    names = {"voter": "trouped", "replica": "trouped-replica"}
+    pods = {role: specs["StatefulSet", name]["template"] for role, name in names.items()}
+    containers = {role: pod["spec"]["containers"][0] for role, pod in pods.items()}
+    ports = {role: {port["name"] for port in one["ports"]} for role, one in containers.items()}
+
+    def endpoints(service: str) -> set[str]:
+        spec = specs["Service", service]
+        target = {port["targetPort"] for port in spec["ports"] if "targetPort" in port}
+        roles = selected_roles({"matchLabels": spec["selector"]}, pods)
+        return {role for role in roles if target <= ports[role]}
+
+    assert endpoints("trouped") == {"voter", "replica"}
+    assert (endpoints("trouped-client"), endpoints("trouped-replica")) == ({"voter"}, {"replica"})
+    policy = specs["NetworkPolicy", "trouped"]
+    admitted = {port["port"] for rule in policy["ingress"] for port in rule["ports"]}
+    assert selected_roles(policy["podSelector"], pods) == {"voter", "replica"}
+    assert admitted == ports["voter"] | ports["replica"]
+    for role, name in names.items():
+        (spread,) = pods[role]["spec"]["topologySpreadConstraints"]
+        assert selected_roles(spread["labelSelector"], pods) == {role}
+        assert selected_roles(specs["PodDisruptionBudget", name]["selector"], pods) == {role}
+        assert specs["StatefulSet", name]["serviceName"] == "trouped"
+        assert ("--read-replica" in containers[role]["args"]) == (role == "replica")
+        assert ("/backup" in str(pods[role])) == (role == "voter")
+    (endpoint,) = specs["ServiceMonitor", "trouped"]["endpoints"]
+    assert endpoint["relabelings"][-1]["replacement"] == "trouped-replica"
 
 
 def test_a_rolling_update_outwaits_dns_caches_unless_the_values_differ() -> None:

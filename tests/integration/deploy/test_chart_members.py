@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import ssl
 import urllib.request
 from pathlib import Path
@@ -71,6 +72,56 @@ def test_a_cluster_grows_heals_upgrades_and_shrinks(release: Release) -> None:
     assert [release.keys(n, AS_ROOT) for n in range(3)] == [["first", "later"]] * 3
     metrics = f"/api/v1/namespaces/{release.name}/pods/trouped-0:2381/proxy/metrics"
     assert "etcd_server_has_leader 1" in release.kubectl("get", f"--raw={metrics}")
+
+
+def test_read_replicas_come_and_go_while_the_voters_keep_running(release: Release) -> None:
+    def scale(count: int) -> None:
+        release.upgrade("users", f"readReplicas={count}")
+
+    def await_replicas(*ordinals: int) -> None:
+        pods = [f"trouped-replica-{ordinal}" for ordinal in ordinals]
+        for pod in pods:
+            release.wait("create", f"pod/{pod}")
+            release.wait("condition=Ready", f"pod/{pod}")
+        assert learners() == pods
+
+    def learners() -> list[str]:
+        listed = release.exec(0, "etcdctl", "member", "list", "-w=json", *PATIENT, AS_ROOT)
+        return sorted(one["name"] for one in json.loads(listed)["members"] if one.get("isLearner"))
+
+    def endpoints(service: str) -> list[str]:
+        label = f"-l=kubernetes.io/service-name={service}"
+        slices = json.loads(release.kubectl("get", "endpointslices", label, "-o=json"))["items"]
+        found = (end for one in slices if one["ports"] for end in one["endpoints"] or ())
+        return sorted(end["targetRef"]["name"] for end in found)
+
+    def voters_pods() -> str:
+        state = "-o=jsonpath={.items[*].metadata.uid} {..restartCount}"
+        return release.kubectl("get", "pods", "trouped-0", "trouped-1", "trouped-2", state)
+
+    release.set_password()
+    scale(0)
+    release.await_ready(0, 1, 2)
+    release.troupectl(0, "put", "first", "1", AS_ROOT)
+    before = voters_pods()
+
+    scale(2)
+    await_replicas(0, 1)
+    through = f"--endpoints=trouped-replica.{release.name}.svc:2379"
+    assert release.keys(0, AS_ROOT, through) == ["first"]
+    assert endpoints("trouped-client") == ["trouped-0", "trouped-1", "trouped-2"]
+    assert endpoints("trouped-replica") == ["trouped-replica-0", "trouped-replica-1"]
+
+    scale(1)
+    release.wait("delete", "pod/trouped-replica-1")
+    assert learners() == ["trouped-replica-0"]
+    scale(2)  # on the claim of a member that has left
+    await_replicas(0, 1)
+
+    scale(0)
+    release.wait("delete", "pods", "-l=trouped/read-replica")
+    assert learners() == []
+    assert voters_pods() == before
 
 
 def test_the_names_requested_from_cert_manager_suffice(release: Release) -> None:

@@ -40,6 +40,26 @@ must differ between releases, or the manifest's Services would lead to their pod
 app.kubernetes.io/name: {{ include "trouped.name" . }}
 {{- end }}
 
+{{/*
+A read replica's pod has the members' label too. The headless Service must select it, because the
+peer certificate names only that Service's pods.
+*/}}
+{{- define "trouped.podLabels" -}}
+{{ include "trouped.selector" . }}
+{{- if .isReplica }}
+trouped/read-replica: "true"
+{{- end }}
+{{- end }}
+
+{{/* Selects only the voters' pods, or with .isReplica only the read replicas'. */}}
+{{- define "trouped.roleSelector" -}}
+matchLabels:
+  {{- include "trouped.podLabels" . | nindent 2 }}
+{{- if not .isReplica }}
+matchExpressions: [{key: trouped/read-replica, operator: DoesNotExist}]
+{{- end }}
+{{- end }}
+
 {{/* An object's namespace and labels. */}}
 {{- define "trouped.metadata" -}}
 {{- if not .Values.plainManifest -}}

@@ -33,6 +33,9 @@ beyond three restarts no pod.
 {{- end }}
 # A pod with an empty volume replaces its member, or joins through those above.
 - --manage-members
+{{- if .isReplica }}
+- --read-replica
+{{- end }}
 - --manage-space
 - --audit-log=/var/lib/trouped/audit.log
 - --enable-log-rotation

@@ -17,10 +17,12 @@ spec:
     - "{{ include "trouped.wildcard" $ }}"
     {{- if eq $side "client" }}
     - "{{ include "trouped.wildcard" $ }}.{{ $.Values.tls.clusterDomain }}"
-    - {{ $name }}-client
-    - {{ $name }}-client.{{ $.Release.Namespace }}
-    - {{ $name }}-client.{{ $.Release.Namespace }}.svc
-    - {{ $name }}-client.{{ $.Release.Namespace }}.svc.{{ $.Values.tls.clusterDomain }}
+    {{- range $service := list (print $name "-client") (print $name "-replica") }}
+    - {{ $service }}
+    - {{ $service }}.{{ $.Release.Namespace }}
+    - {{ $service }}.{{ $.Release.Namespace }}.svc
+    - {{ $service }}.{{ $.Release.Namespace }}.svc.{{ $.Values.tls.clusterDomain }}
+    {{- end }}
     {{- range without ($tls.extraDnsNames | default list) "localhost" }}
     - {{ quote . }}
     {{- end }}

@@ -43,7 +43,7 @@ Refuses upgrades that would break the running cluster. Renders nothing.
   {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
     {{- $labels := .metadata.labels | default dict }}
     {{- $isOurs := regexMatch (printf "^%s-[0-9]+[.]" $.Chart.Name) (get $labels "helm.sh/chart") }}
-    {{- if and $isOurs (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
+    {{- if and $isOurs (ne .metadata.name (print $name "-replica")) (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
       {{- fail (printf "the name cannot change from %s to %s, which would start an empty cluster: set fullnameOverride=%s" .metadata.name $name .metadata.name) }}
     {{- end }}
   {{- end }}

@@ -3,11 +3,17 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
   {{- fail (printf "the name %q must start with a letter, and have no dot and at most 52 characters: choose another release name or fullnameOverride" $name) }}
 {{- end }}
+{{- if and .Values.readReplicas (gt (len $name) 44) }}
+  {{- fail (printf "readReplicas needs a name of at most 44 characters, but it is %q" $name) }}
+{{- end }}
 {{- if regexMatch "[:@][^/]*$" .Values.image.repository }}
   {{- fail (printf "image.repository %q includes a tag: move that to image.tag" .Values.image.repository) }}
 {{- end }}
 {{- if hasKey (.Values.podLabels | default dict) "app.kubernetes.io/name" }}
   {{- fail "podLabels must not set app.kubernetes.io/name, which selects the members" }}
+{{- end }}
+{{- if hasKey (.Values.podLabels | default dict) "trouped/read-replica" }}
+  {{- fail "podLabels must not set trouped/read-replica, which selects the read replicas" }}
 {{- end }}
 {{- /* Existing releases may have 256Mi, so from there NOTES.txt only warns. */}}
 {{- $memory := toString ((.Values.resources).limits).memory }}

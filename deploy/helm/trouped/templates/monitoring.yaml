@@ -16,9 +16,16 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      {{- if ne $job $name }}
-      relabelings: [{action: replace, targetLabel: job, replacement: {{ $job }}}]
-      {{- end }}
+      relabelings:
+        {{- if ne $job $name }}
+        - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        {{- end }}
+        # Read replicas are a job of their own, because the alerts count a job's targets as voters.
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_label_trouped_read_replica]
+          regex: "true"
+          targetLabel: job
+          replacement: {{ $job }}-replica
 {{- end }}
 
 {{- if .Values.alerts.enabled }}

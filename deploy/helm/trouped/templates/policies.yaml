@@ -6,8 +6,7 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels:
-      {{ include "trouped.selector" . }}
+    {{- include "trouped.roleSelector" . | nindent 4 }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 # Without peer TLS, any host that can reach a peer port can act as a member.
@@ -22,7 +21,7 @@ spec:
       {{ include "trouped.selector" . }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: client}, {port: metrics}]
+    - ports: [{port: client}, {port: replica-client}, {port: metrics}]
     - ports: [{port: peer}]
       from:
         - podSelector:

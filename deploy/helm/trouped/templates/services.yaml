@@ -23,4 +23,5 @@ spec:
   selector:
     {{ include "trouped.selector" . }}
   ports:
-    - {name: client, port: 2379}
+    # Read replicas have no port of this name, so only voters become endpoints.
+    - {name: client, port: 2379, targetPort: client}
