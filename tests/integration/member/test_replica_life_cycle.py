@@ -58,6 +58,7 @@ def await_key(cluster: Cluster, member: ClusterMember) -> None:
     cluster.wait_for(has_key, f"{member.name} serves the key", WAIT_SECONDS)
 
 
+@pytest.mark.long
 def test_replicas_join_return_and_leave_and_delay_no_voter(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (first,) = cluster.members
@@ -107,12 +108,13 @@ def test_a_replica_becomes_a_voter_only_after_a_start_without_the_flag(tmp_path:
 
         replica.terminate()
         replica.flags.remove(FLAG)
-        replica.start()
+        replica.spawn()
         cluster.wait_for(lambda: client.answer(promotion).message is not None, "it is promoted")
         await_key(cluster, replica)
         assert not entry(cluster, replica).isLearner
 
 
+@pytest.mark.long
 def test_a_cluster_is_recovered_from_a_replica(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
         (voter,) = cluster.members
