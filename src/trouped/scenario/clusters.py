@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, Self
 
 from trouped.faults import injector
 from trouped.observe.member_view import ObserveError
@@ -60,12 +60,20 @@ class OwnCluster(LocalCluster[LocalClusterMember]):
         names = [f"m{number + 1}" for number in range(scenario.size)]
         self._by_name = {
             name: LocalClusterMember(folder / name, name, binary, scenario.flags, environ)
-            for name in names
+            for name in (*names, *scenario.replicas)
         }
         for member in self._by_name.values():
             member.dies_with_parent = True
         self._revived: set[str] = set()
-        super().__init__(folder, list(self._by_name.values()))
+        self._replicas = [self._by_name[name] for name in scenario.replicas]
+        super().__init__(folder, [self._by_name[name] for name in names])
+
+    def start(self) -> Self:
+        """Start the voters, and then the read replicas. Raises ClusterError."""
+        super().start()
+        for replica in self._replicas:
+            self._start_replica(replica, self.members[0])
+        return self
 
     @property
     def addresses(self) -> Mapping[str, str]:

@@ -22,7 +22,7 @@ OPERATIONS_MAX: Final = 500_000
 STEPS_MAX: Final = 1000
 _RESERVED_FLAG: Final = re.compile(
     r"--?(name|(data|wal|run)-dir|config-file|log-outputs|enable-faults|auto-tls"
-    r"|force-new-cluster(-on)?|initial-root-password-file"
+    r"|force-new-cluster(-on)?|initial-root-password-file|read-replica"
     r"|(listen|advertise|discovery|initial-(cluster|advertise))\b.*|(cert|key)-file)(=.*)?"
 )
 
@@ -38,8 +38,10 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
     except OSError as error:
         raise ScenarioError(f"cannot read the file: {error.strerror}") from None
     top = read_document(data).fields(("name", "description", "cluster", "load", "faults", "expect"))
-    cluster = top["cluster"].fields(("size", "flags")) if "cluster" in top else {}
+    cluster = top["cluster"].fields(("size", "replicas", "flags")) if "cluster" in top else {}
     size = cluster["size"].whole_number(1, SIZE_MAX) if "size" in cluster else 3
+    count = cluster["replicas"].whole_number(0, SIZE_MAX) if "replicas" in cluster else 0
+    replicas = tuple(f"r{number + 1}" for number in range(count))
     flags = _flags(cluster["flags"]) if "flags" in cluster else ()
     load = _load(top["load"]) if "load" in top else Load()
     faults = top["faults"].items("a fault") if "faults" in top else []
@@ -48,7 +50,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
     names = tuple(f"m{number + 1}" for number in range(size)) if owns_cluster else None
     possible = children(GATEWAYS_MAX, archives=True, mirrors=True)
     specs = children_of(parse(flags, {})) if owns_cluster else possible
-    setting = Setting(load, names, tuple(spec.name for spec in specs))
+    setting = Setting(load, names, tuple(spec.name for spec in specs), replicas)
     steps = [read_step(fault, setting) for fault in faults]
     return Scenario(
         name=top["name"].text().strip() if "name" in top else path.stem,
@@ -58,6 +60,7 @@ def read_scenario(path: Path, *, owns_cluster: bool) -> Scenario:
         load=load,
         steps=tuple(sorted(steps, key=lambda step: step.at)),
         expect=_expectations(top["expect"], load) if "expect" in top else Expectations(),
+        replicas=replicas,
     )
 
 

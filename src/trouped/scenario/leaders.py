@@ -21,7 +21,7 @@ ELECTION_SECONDS: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """What a member reports from `at` on: "leader", "follower", "no leader" or "unreachable"."""
+    """A member's state from `at` on: leader, follower, replica, no leader or unreachable."""
 
     at: float
     name: str
@@ -57,6 +57,8 @@ class Leaders:
             connection.disconnect()
             return Role(asked, "unreachable")
         name = "leader" if status.leader == status.header.member_id else "follower"
+        if status.isLearner:  # no other learner serves a scenario's calls
+            name = "replica"
         return Role(self._now(), name if status.leader else "no leader", status.raftTerm)
 
     async def choose(self, selector: str, besides: str = "") -> list[str]:

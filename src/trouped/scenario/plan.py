@@ -52,7 +52,7 @@ class Expectations:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A load and its faults. `size` and `flags` apply if the scenario starts its own cluster."""
+    """A load and its faults. `size`, `flags` and `replicas` describe a cluster that it starts."""
 
     name: str
     description: str
@@ -61,6 +61,8 @@ class Scenario:
     load: Load
     steps: tuple[Step, ...]
     expect: Expectations = Expectations()
+    replicas: tuple[str, ...] = ()
+    """The names of the read replicas."""
 
 
 class ScenarioError(Exception):

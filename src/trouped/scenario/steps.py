@@ -51,12 +51,13 @@ _KEYS: Final = tuple(dict.fromkeys(sum(OPTIONS.values(), ("at", "fault", "member
 class Setting:
     """What a fault must fit: the load, the members and the names of their actors.
 
-    `members` is None for given endpoints, whose names are not known yet.
+    `members` are the voters, or None for given endpoints, whose names are not known yet.
     """
 
     load: Load
     members: tuple[str, ...] | None
     actors: tuple[str, ...]
+    replicas: tuple[str, ...] = ()
 
 
 def read_step(value: Value, setting: Setting) -> Step:
@@ -107,7 +108,7 @@ def _member(value: Value, setting: Setting, *more: str) -> str:
     roles = ("leader", "follower", *more)
     if setting.members is None:  # the runner checks names once it has asked the cluster
         return value.word() if value.word() in roles else value.text()
-    chosen = value.choice((*roles, *setting.members))
+    chosen = value.choice((*roles, *setting.members, *setting.replicas))
     if chosen == "follower" and len(setting.members) < 2:
         raise value.error("a cluster of one member has no follower")
     return chosen

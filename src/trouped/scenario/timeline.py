@@ -18,7 +18,7 @@ TICKS_MAX: Final = 8
 LEGEND: Final = (
     ("fault", "fault"),
     ("leader", "leader"),
-    ("follower", "follower"),
+    ("follower", "follower or replica"),
     ("no-leader", "no leader"),
     ("unreachable", "unreachable"),
     ("ok", "calls answered"),

@@ -46,7 +46,11 @@ def run(root: Path, way: Way, seed: int, requests: int) -> None:
 @needs_etcd
 @pytest.mark.e2e
 @pytest.mark.long
-@pytest.mark.parametrize("way", [Way("grpc", is_tiny=False), Way("json", is_tiny=True)], ids=str)
+@pytest.mark.parametrize(
+    "way",
+    [Way("grpc", is_tiny=False), Way("json", is_tiny=True), Way("replica", is_tiny=False)],
+    ids=str,
+)
 def test_every_answer_is_etcds(tmp_path: Path, way: Way) -> None:
     run(tmp_path, way, seed=20, requests=REQUESTS if str(way) == "grpc" else REQUESTS // 4)
 

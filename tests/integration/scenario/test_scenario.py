@@ -92,6 +92,38 @@ def test_bad_file_is_refused_before_anything_starts(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["test.yaml"]
 
 
+@pytest.mark.long
+def test_clients_of_a_read_replica_are_checked_across_its_restart(tmp_path: Path) -> None:
+    text = """
+        cluster: {size: 1, replicas: 1}
+        load: {duration: 2s, timeout: 30s, rate: 50}
+        faults: [{at: 1s, fault: kill-member, member: r1, for: 0.1s}]
+    """
+
+    code, printed = run(tmp_path, text)
+
+    assert code == 0, printed
+    assert "Starting a cluster of 1 with 1 read replica." in printed
+    assert "replica, term" in (tmp_path / "test.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("cluster: {flags: [--read-replica]}", "--read-replica is set by the scenario runner"),
+        (
+            "cluster: {size: 1, replicas: 1}\nfaults: [{at: 1, fault: cut, member: follower}]",
+            "has no follower",
+        ),
+        ("cluster: {replicas: 1}\nfaults: [{at: 1, fault: cut, member: r2}]", "'r2'"),
+    ],
+)
+def test_misuse_of_read_replicas_is_refused(tmp_path: Path, text: str, error: str) -> None:
+    code, printed = run(tmp_path, text, "--dry-run")
+
+    assert (code, error in printed) == (2, True), printed
+
+
 def test_dry_run_prints_the_plan(tmp_path: Path) -> None:
     code, printed = run(tmp_path, "faults: [{at: 2, fault: cut}]", "--dry-run")
 

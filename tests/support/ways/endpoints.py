@@ -18,11 +18,12 @@ from tests.support.ways import tiny_thresholds
 from tests.support.ways.json_bridge import json_bridge
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 
 class Way(NamedTuple):
-    """A way in. A `copy` is a cluster that runs with --follow."""
+    """A way in. A `copy` is a cluster that runs with --follow, and a `replica` has one voter."""
 
     name: str
     is_tiny: bool
@@ -31,7 +32,7 @@ class Way(NamedTuple):
         return f"{self.name}-tiny" if self.is_tiny else self.name
 
 
-NAMES: Final = ("grpc", "json", "websocket", "proxy", "copy")
+NAMES: Final = ("grpc", "json", "websocket", "proxy", "copy", "replica")
 WAYS: Final = [Way(name, is_tiny) for name in NAMES for is_tiny in (False, True)]
 
 
@@ -57,7 +58,11 @@ def endpoint_of(way: Way, folder: Path, flags: Sequence[str] = ()) -> Iterator[s
     with ExitStack() as stack:
         enter = stack.enter_context
         following = enter(_source(folder / "source", binary, flags)) if way.name == "copy" else ()
-        endpoint = enter(Member(folder / "member", binary, [*flags, *audit, *following])).endpoint
+        if way.name == "replica":
+            endpoint = enter(_replica(folder / "cluster", binary, flags, audit))
+        else:
+            member = Member(folder / "member", binary, [*flags, *audit, *following])
+            endpoint = enter(member).endpoint
         if way.name in ("json", "websocket"):
             endpoint = enter(json_bridge(endpoint, only_websocket=way.name == "websocket"))
         elif way.name == "proxy":
@@ -71,6 +76,17 @@ def endpoint_of(way: Way, folder: Path, flags: Sequence[str] = ()) -> Iterator[s
         with Client(endpoint) as client:
             eventually(lambda: client.answer(pb.RangeRequest(key=b"a")).ok, f"{way} serves")
         yield endpoint
+
+
+@contextmanager
+def _replica(
+    folder: Path, binary: str | None, flags: Sequence[str], own_flags: Sequence[str]
+) -> Iterator[str]:
+    """Start a voter and a read replica, and yield the replica's endpoint."""
+    cluster = Cluster(folder, 1, flags=flags)
+    cluster.members[0].binary = binary or cluster.members[0].binary
+    with cluster:
+        yield cluster.add_replica(flags=own_flags).endpoint
 
 
 @contextmanager

@@ -22,6 +22,7 @@ from trouped.cli.output import warn
 from trouped.cli.shared_flags import ADDRESSES, CONNECTING, CONNECTION, FAULT_KEY_VARIABLE
 from trouped.cli.tools.scenario_access import given_cluster, member_client
 from trouped.net.client.config import ClientConfig
+from trouped.observe.units import counted
 from trouped.scenario import report
 from trouped.scenario.checker.history import Outcome
 from trouped.scenario.clusters import Cluster, OwnCluster
@@ -88,7 +89,7 @@ def _on_own_cluster(scenario: Scenario, arguments: Arguments) -> Result:
     config = client_config(arguments._replace(flags=flags | plain))
     with tempfile.TemporaryDirectory(prefix="trouped-scenario-") as folder:
         cluster = OwnCluster(scenario, Path(folder), binary and os.path.abspath(binary))
-        _say(f"Starting a cluster of {scenario.size}.")
+        _say(f"Starting {_cluster_text(scenario)}.")
         try:
             with cluster:
                 return asyncio.run(_drive(scenario, cluster, config, flags["prefix"]))
@@ -122,10 +123,15 @@ async def _drive(scenario: Scenario, cluster: Cluster, config: ClientConfig, par
     return await Runner(scenario, cluster, connect, prefix.encode(), _say).run()
 
 
+def _cluster_text(scenario: Scenario) -> str:
+    replicas = f" with {counted(len(scenario.replicas), 'read replica')}"
+    return f"a cluster of {scenario.size}{replicas if scenario.replicas else ''}"
+
+
 def _print_plan(scenario: Scenario) -> None:
     load = scenario.load
     mix = ", ".join(f"{weight:g} {kind}" for kind, weight in sorted(load.mix.items()))
-    _say(f"{scenario.name}: {' '.join([f'a cluster of {scenario.size}', *scenario.flags])}")
+    _say(f"{scenario.name}: {' '.join([_cluster_text(scenario), *scenario.flags])}")
     _say(f"{load.clients} clients on {load.keys} keys for {load.seconds:g} s: {mix}")
     for step in scenario.steps:
         _say(f"{step.at:6.1f} s  {Injected(step, step.member, step.target).describe()}")
