@@ -125,6 +125,7 @@ class GatewayVitals:
                 for member, kind in status.alarms
             ],
             "learners": [f"{member:x}" for member in status.learners],
+            "replicas": [f"{member:x}" for member in status.replicas],
             "unstarted": [f"{member:x}" for member in status.unstarted],
             "unstarted_urls": {f"{one:x}": list(urls) for one, urls in status.unstarted.items()},
             "client_urls": {f"{one:x}": list(urls) for one, urls in status.client_urls.items()},

@@ -267,6 +267,17 @@ class MemberCollector:
         yield _gauge(
             "etcd_server_is_learner", "Whether this member is a learner.", int(status.is_learner)
         )
+        voters = set(status.members) - set(status.learners)
+        if voters:  # a member that is joining does not know them yet
+            yield _gauge("trouped_voters", "The number of voters in the cluster.", len(voters))
+        yield _gauge(
+            "trouped_is_voter", "Whether this member is a voter.", int(status.member_id in voters)
+        )
+        yield _gauge(
+            "trouped_is_read_replica",
+            "Whether this member is a read replica.",
+            int(status.is_replica),
+        )
         yield _labelled(
             "etcd_server_version",
             "The etcd version that this member reports.",

@@ -1,4 +1,4 @@
-"""Exports the health model's findings, so that an alert need not repeat its rules.
+"""Exports the health model's findings and the members' lag, so that no alert repeats its rules.
 
 A diagnosis of the whole cluster takes a few tenths of a second, and a scrape must not wait for it.
 A scrape therefore gets the latest one, and starts the next on a thread. If scrapes are regular, a
@@ -21,7 +21,7 @@ from trouped.actors.metrics.memory import Loop
 from trouped.environment import env
 from trouped.net import containment
 from trouped.observe.cluster.members import Members, local_members
-from trouped.observe.cluster.overview import overview
+from trouped.observe.cluster.overview import overview, total_lag
 from trouped.observe.health.findings import Severity
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.log import Logger
@@ -39,7 +39,7 @@ class FindingsMetric:
         self._log = log
         self._run_dir = run_dir
         self._loop = loop
-        self._findings: list[dict[str, Any]] | None = None
+        self._overview: dict[str, Any] | None = None
         self._found_at = self._started_at = self._scraped_at = -inf
         self._is_running = False
 
@@ -65,34 +65,45 @@ class FindingsMetric:
             labels=("kind", "member", "severity"),
         )
         age = GaugeMetricFamily("trouped_findings_age_seconds", "The age of these findings.")
-        if self._findings is not None:
+        lag = GaugeMetricFamily(
+            "trouped_member_lag_entries",
+            "Committed Raft entries that each member has yet to receive or apply.",
+            labels=("member", "read_replica"),
+        )
+        if self._overview is not None:
+            findings, members = self._overview["findings"], self._overview["members"]
             # A healthy cluster has zeros, which tells it from one that has not been diagnosed.
             counts = Counter({("", "", severity.value): 0 for severity in Severity})
-            counts.update((one["kind"], one["member"], one["severity"]) for one in self._findings)
+            counts.update((one["kind"], one["member"], one["severity"]) for one in findings)
             for labels, count in counts.items():
                 found.add_metric(labels, count)
             age.add_metric((), round(env.monotonic() - self._found_at, 1))
-        yield from (found, age)
+            names = Counter(member["name"] for member in members)
+            for member in members:
+                if (entries := total_lag(member, members)) is not None:
+                    name = member["name" if names[member["name"]] == 1 else "id"]
+                    lag.add_metric((name, str(member["is_replica"]).lower()), entries)
+        yield from (found, age, lag)
 
-    def _finish(self, findings: list[dict[str, Any]] | None) -> None:
-        self._findings, self._found_at, self._is_running = findings, env.monotonic(), False
+    def _finish(self, found: dict[str, Any] | None) -> None:
+        self._overview, self._found_at, self._is_running = found, env.monotonic(), False
 
     # --- on the thread ----------------------------------------------------------------------------
 
     @cached_property
     def _members(self) -> Members:
-        # Only kinds and member names are exported, so the scraper needs no privilege of its own.
+        # Only kinds, lags and names are exported, so the scraper needs no privilege of its own.
         return local_members(MemberView(self._run_dir))
 
     def _diagnose(self) -> None:
-        findings = None
+        found = None
         try:
-            findings = overview(self._members)["findings"]
+            found = overview(self._members)
         except (ObserveError, OSError, zmq.ZMQError) as error:  # such as a lack of descriptors
             self._log.warning("cannot diagnose the cluster for the metrics", error=str(error))
         except Exception as error:  # noqa: BLE001 - a diagnosis changes no state
             containment.report(error)
         try:
-            self._loop.call_soon_threadsafe(partial(self._finish, findings))
+            self._loop.call_soon_threadsafe(partial(self._finish, found))
         except RuntimeError:  # the loop is closed, so no scrape is waiting
             return

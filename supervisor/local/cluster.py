@@ -6,13 +6,17 @@ print(cluster.endpoints)
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import time
 from collections.abc import Sequence
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
 
+from trouped.kv.errors import UNHEALTHY
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.member import CLASH, READY_SECONDS, LocalMember, MemberError
 from trouped.supervisor.local.ports import free_port
@@ -20,6 +24,8 @@ from trouped.supervisor.local.processes import freeze_all, signal_all
 
 STARTS_MAX: Final = 4
 POLL_SECONDS: Final = 0.01
+ADD_POLL_SECONDS: Final = 0.2
+READ_REPLICA: Final = "--read-replica"
 
 
 class ClusterError(Exception):
@@ -64,6 +70,11 @@ class LocalClusterMember(LocalMember):
     def running(self) -> bool:
         """Whether the member's supervisor process exists, even if it is frozen."""
         return self.process is not None and self.process.poll() is None
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the member's flags make it a read replica."""
+        return READ_REPLICA in self.flags
 
     def command(self) -> list[str]:
         """Return the command line that starts this member as part of `initial_cluster`."""
@@ -177,6 +188,20 @@ class LocalCluster(Running, Generic[M]):
             for member in self.members
         )
 
+    def _start_replica(self, replica: M, through: M) -> None:
+        """Add a member as a learner, and start it as a read replica. Raises ClusterError."""
+        replica.flags.append(READ_REPLICA)
+        replica.state = "existing"
+        replica.client_port, replica.peer_port = free_port(), free_port()
+        _add_learner(replica.peer_url, through)
+        self.members.append(replica)
+        self._assign_ports()
+        replica.spawn()
+        try:
+            replica.wait_ready()
+        except MemberError as error:
+            raise ClusterError(f"{error}\n{self.log_ends(10)}") from None
+
     def _assign_ports(self) -> None:
         for member in self.members:
             if not member.client_port:
@@ -187,6 +212,27 @@ class LocalCluster(Running, Generic[M]):
         for member in self.members:
             member.initial_cluster = listed
             member.token = self.folder.name
+
+
+def _add_learner(peer_url: str, through: LocalClusterMember) -> None:
+    """Call MemberAdd, which a new cluster refuses until its members have been connected for 5 s."""
+    request = json.dumps({"peerURLs": [peer_url], "isLearner": True})
+    deadline = time.monotonic() + READY_SECONDS
+    while True:
+        connection = HTTPConnection(through.endpoint, timeout=READY_SECONDS)
+        try:
+            connection.request("POST", "/v3/cluster/member/add", request)
+            response = connection.getresponse()
+            reason = response.read().decode(errors="replace")
+            if response.status == HTTPStatus.OK:
+                return
+        except (OSError, HTTPException) as error:
+            reason = str(error)
+        finally:
+            connection.close()
+        if UNHEALTHY.text not in reason or time.monotonic() > deadline:
+            raise ClusterError(f"{through.name} did not add a learner: {reason}")
+        time.sleep(ADD_POLL_SECONDS)
 
 
 def local_cluster(

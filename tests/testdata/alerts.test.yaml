@@ -60,8 +60,31 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: trouped}
             exp_annotations:
-              summary: A majority of the members is not reachable, so the cluster cannot accept writes.
-              description: 1 members of trouped are left.
+              summary: A majority of the voters is not reachable, so the cluster cannot accept writes.
+              description: 1 voters of trouped are left.
+
+  - name: read replicas neither cost nor make a quorum
+    interval: 1m
+    input_series:
+      - {series: 'up{job="trouped", instance="m1"}', values: 1x60}
+      - {series: 'up{job="trouped", instance="m2"}', values: 1x29 0x30}
+      - {series: 'up{job="trouped", instance="m3"}', values: 0x60}
+      - {series: 'up{job="trouped", instance="r1"}', values: 0x29 1x30}
+      - {series: 'up{job="trouped", instance="r2"}', values: 0x29 1x30}
+      - {series: 'trouped_voters{job="trouped", instance="m1"}', values: 3x60}
+      - {series: 'trouped_is_voter{job="trouped", instance="m1"}', values: 1x60}
+      - {series: 'trouped_is_voter{job="trouped", instance="m2"}', values: 1x29 stale}
+      - {series: 'trouped_is_voter{job="trouped", instance="r1"}', values: _x30 0x30}
+      - {series: 'trouped_is_voter{job="trouped", instance="r2"}', values: _x30 0x30}
+    alert_rule_test:
+      - {alertname: TroupedQuorumLost, eval_time: 29m}
+      - alertname: TroupedQuorumLost
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trouped}
+            exp_annotations:
+              summary: A majority of the voters is not reachable, so the cluster cannot accept writes.
+              description: 1 voters of trouped are left.
 
   - name: a healthy member under heavy load
     interval: 1m

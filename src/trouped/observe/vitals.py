@@ -13,7 +13,7 @@ Each process reports what it knows. A part is missing if no process that has it 
       disk, volumes, cgroup, backup, certificates, flags, faults, ended_faults
     from the gateways (actors/gateway/vitals.py)
       requests, failed_connections, clients, queued, watchers, slow_watchers
-      space, alarms, learners, unstarted, unstarted_urls, migration
+      space, alarms, learners, replicas, unstarted, unstarted_urls, migration
     from the transport
       identity, links, joiners
 """

@@ -14,11 +14,14 @@ GIB = 1 << 30
 
 
 class Figures:
-    """Members m1, m2, …, whose IDs are their names. m1 leads."""
+    """Members m1, m2, …, and read replicas r1, r2, …, whose IDs are their names. m1 leads."""
 
-    def __init__(self, size: int = 3) -> None:
-        names = [f"m{number + 1}" for number in range(size)]
+    def __init__(self, size: int = 3, replicas: int = 0) -> None:
+        learners = [f"r{number + 1}" for number in range(replicas)]
+        names = [f"m{number + 1}" for number in range(size)] + learners
         self.of = {name: _healthy(name, names) for name in names}
+        for name in names if replicas else ():
+            self.vitals(name).update(learners=learners, replicas=learners)
         self.problems: dict[str, str] = {}
         self.names = {name: name for name in names}
         self.ahead_seconds: dict[str, float] = {}

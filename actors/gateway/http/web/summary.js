@@ -31,7 +31,7 @@ function lag(member) {
 const showMembers = explainedTable($("members"), "member-rows", [
   { head: "member", help: "The member's --name.",
     cell: member => make("button", [make("i", null, { class: `swatch ${colourOf(member.id)}` }), member.name], { title: `ID ${member.id}`, ...selects("member", member.id) }) },
-  { head: "role", help: "The member's role in Raft. A deposed leader has not yet learned of the newer term.", cell: roleOf },
+  { head: "role", help: "The member's role in Raft. A deposed leader has not yet learned of the newer term. A replica serves clients, but does not vote.", cell: roleOf },
   { head: "term", kind: "n", help: "The member's Raft term, which each election increases.", cell: live(member => member.raft.term) },
   { head: "revision", kind: "n", cell: live(member => member.raft.revision),
     help: "The revision of the member's database. Members are measured at slightly different moments." },
@@ -50,7 +50,7 @@ const fact = (label, value, kind) => make("span", [soft(label), " ", make("b", v
 
 const chip = member => make("button", [
   isInTrouble(member) ? severityMark(member.severity) : make("i", null, { class: `swatch ${colourOf(member.id)}` }),
-  make("span", shortened(visible(member.name), CHIP_CHARACTERS)), member.role === "leader" && make("small", "leader"),
+  make("span", shortened(visible(member.name), CHIP_CHARACTERS)), member.role === "leader" && make("small", "leader"), member.is_replica && make("small", "replica"),
 ], { class: health(member), title: `${member.name}: ${member.problem || member.role}`, ...selects("member", member.id) });
 
 onChange(() => {
@@ -58,11 +58,13 @@ onChange(() => {
   document.body.classList.toggle("unanswered", Boolean(error));
   if (error) update($("status"), make("b", `no response: ${error}`, { class: "bad" }));
   if (!overview || error) return;
-  const { serving } = overview, local = memberOf(overview.local);
+  const local = memberOf(overview.local), replicas = members().filter(member => member.is_replica).length;
+  const size = members().length - replicas, serving = overview.serving - overview.serving_replicas;
   update($("facts"), [
     overview.leader ? fact("leader", nameOf(overview.leader)) : fact("leader", "none", "bad"),
     fact("term", number(overview.term)), fact("revision", number(overview.revision)),
-    fact("members", `${serving} of ${members().length}`, serving === members().length ? undefined : 2 * serving > members().length ? "warn" : "bad"),
+    fact("members", `${serving} of ${size}`, serving === size ? undefined : 2 * serving > size ? "warn" : "bad"),
+    replicas > 0 && fact("replicas", `${overview.serving_replicas} of ${replicas}`, overview.serving_replicas < replicas ? "warn" : undefined),
   ]);
   update($("version"), `trouped ${local.version}`);
   update($("status"), `through ${local.name} · ${clock(Date.now() / 1000)}`);

@@ -44,15 +44,18 @@ groups:
           summary: Members have vanished from service discovery, so the other alerts cannot see them.
           description: "{{ $value }} targets are left."
 
+      # Read replicas do not count. Up to release 0.7, every target is taken for a voter.
       - alert: TroupedQuorumLost
         expr: >-
-          sum without (instance, pod) (up{job=~".*trouped.*"})
-          < (count without (instance, pod) (up{job=~".*trouped.*"}) + 1) / 2
+          sum without (instance, pod) (up{job=~".*trouped.*"} * trouped_is_voter or up{job=~".*trouped.*"})
+          < (min without (instance, pod) (
+            trouped_voters or count without (instance, pod) (up{job=~".*trouped.*"})
+          ) + 1) / 2
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: A majority of the members is not reachable, so the cluster cannot accept writes.
-          description: "{{ $value }} members of {{ $labels.job }} are left."
+          summary: A majority of the voters is not reachable, so the cluster cannot accept writes.
+          description: "{{ $value }} voters of {{ $labels.job }} are left."
 
       - alert: TroupedNoLeader
         expr: etcd_server_has_leader{job=~".*trouped.*"} == 0

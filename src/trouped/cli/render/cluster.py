@@ -14,6 +14,7 @@ from trouped.cli.render import live, top
 from trouped.cli.render.findings import STYLES, header
 from trouped.cli.render.live import Selection
 from trouped.cli.render.table import Column, table
+from trouped.observe.cluster.overview import total_lag
 from trouped.observe.health.model import judged
 from trouped.observe.units import counted
 
@@ -47,7 +48,7 @@ def render(
     head = Group(
         Text(top.leadership(leader, overview["term"], overview["revision"]), "bold"),
         header(overview),
-        table(COLUMNS, [_cells(member, _lag(member, members)) for member in members], width),
+        table(COLUMNS, [_cells(member, total_lag(member, members)) for member in members], width),
         Text(),
     )
     counts = [len(member["actors"]) for member in members if member.get("actors")]
@@ -117,17 +118,8 @@ def show_live(overview: dict[str, Any], fetch: Callable[[str], Any]) -> None:
     live.show(_Cluster(overview, fetch))
 
 
-def _lag(member: dict[str, Any], members: list[dict[str, Any]]) -> str:
-    """Count the committed entries that a member has yet to receive or apply, as the page does."""
-    raft = member.get("raft", {"commit_index": 0, "applied_index": 0})
-    if "lags" in member["troubles"]:
-        newest = max(one["raft"]["commit_index"] for one in members if not one["problem"])
-        return str(max(1, newest - raft["applied_index"]))
-    unapplied = max(0, raft["commit_index"] - raft["applied_index"])
-    return "-" if member["lag"] is None else str(member["lag"] + unapplied)
-
-
-def _cells(member: dict[str, Any], lag: str) -> tuple[str | Text, ...]:
+def _cells(member: dict[str, Any], entries: int | None) -> tuple[str | Text, ...]:
+    lag = "-" if entries is None else str(entries)
     role = Text(member["role"], "bold" if member["role"] == "leader" else "")
     identity = member["name"], member["id"], role
     if member["problem"]:

@@ -59,6 +59,16 @@ def merge(answers: Sequence[MemberAnswer]) -> dict[str, Any]:
     }
 
 
+def total_lag(member: dict[str, Any], members: list[dict[str, Any]]) -> int | None:
+    """Count the committed entries that a member has yet to receive or apply, as the page does."""
+    raft = member.get("raft", {"commit_index": 0, "applied_index": 0})
+    if "lags" in member["troubles"]:
+        newest = max(one["raft"]["commit_index"] for one in members if not one["problem"])
+        return int(max(1, newest - raft["applied_index"]))
+    unapplied = max(0, raft["commit_index"] - raft["applied_index"])
+    return None if member["lag"] is None else int(member["lag"] + unapplied)
+
+
 def combine(overviews: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Merge the overviews of several members, which differ during a partition.
 

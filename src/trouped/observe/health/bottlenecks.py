@@ -101,22 +101,31 @@ def _slow_actor(member: Member, actor: str, evidence: str) -> Finding:
     return slowness(Kind.ACTOR_SLOW, member, f"{actor} slow", cause, remedy)
 
 
-def innocence(end: Member, pairs: Iterable[tuple[Member, Member]]) -> tuple[int, bool]:
-    """Sort first the end with more bad links, in `pairs` or in its own view, then the follower."""
+def raft_links(members: Iterable[Member]) -> list[tuple[Member, Member]]:
+    """Return the pairs of members whose link matters. That of two read replicas does not."""
+    return [pair for pair in combinations(members, 2) if not all(one.is_replica for one in pair)]
+
+
+def innocence(end: Member, pairs: Iterable[tuple[Member, Member]]) -> tuple[bool, int, bool]:
+    """Sort first a read replica, then the end with more bad links, then the follower.
+
+    The bad links are those in `pairs`, and those in the member's own view.
+    """
     bad = {one.id for pair in pairs if end in pair for one in pair if one is not end}
     bad |= {one for one, tcp in end.pace["segments"].items() if tcp["resent"] >= RESENT_MIN}
     bad |= {one for one, link in end.links.items() if link["state"] != "active"}
     bad |= {one for one in end.links if _excess(end, f"ping {one}") >= QUEUEING_SECONDS}
-    return -len(bad), end.is_leader
+    return not end.is_replica, -len(bad), end.is_leader
 
 
 def _links(cluster: Cluster, limit: float) -> Iterator[Finding]:
-    pairs = combinations(cluster.answering, 2)
+    pairs = raft_links(cluster.answering)
     bad = {pair: found for pair in pairs if (found := _link(*pair, _limit_of(limit, *pair)))}
     for pair, (kind, cause) in bad.items():
         one, other = sorted(pair, key=lambda end: innocence(end, bad))
-        remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`. "
-        remedy += "If the delay is normal, set --election-timeout to at least ten round trips."
+        remedy = f"Check {one.name}'s network for loss and saturation, with `ss -ti` and `mtr`."
+        if not one.is_replica:
+            remedy += " If the delay is normal, set --election-timeout to at least ten round trips."
         yield slowness(kind, one, f"bad link to {other.name}", cause, remedy, other.name)
 
 
@@ -136,7 +145,8 @@ def _link(one: Member, other: Member, limit: float) -> tuple[Kind, str] | None:
         excess, error = min(excess, least), 2 * error
     has_grown = excess - error >= min(limit, QUEUEING_SECONDS)
     # The best of several pings has waited less for a core than the typical one.
-    if has_grown or least - error / 2 > one.election_seconds / ELECTION_ROUND_TRIPS:
+    is_long = least - error / 2 > one.election_seconds / ELECTION_ROUND_TRIPS
+    if has_grown or (is_long and not (one.is_replica or other.is_replica)):
         took = seconds(max(least, one.pace["recent"].get(f"ping {other.id}", 0)))
         return Kind.LINK_SLOW, f"a round trip between {one.name} and {other.name} takes {took}"
     return None

@@ -14,6 +14,8 @@ EXPIRY_SECONDS: Final = 30 * 86400
 EXPIRY_SHARE: Final = 0.3
 """Issuers such as cert-manager renew a certificate when a third of its lifetime is left."""
 FAULTS_SHOWN: Final = 3
+VOTERS_FLAGS: Final = ("pre-vote", "auto-compaction-retention", "backup-url", "manage-members")
+"""The flags on which a read replica, which never leads, need not agree."""
 
 
 def check(member: Member) -> Iterator[Finding]:
@@ -101,6 +103,10 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
         remedy = "Run `etcdctl alarm list` and `etcdctl endpoint health`, or upgrade the members."
         yield Finding(Kind.FIGURES_MISSING, Severity.INFO, "", "", effect, cause, remedy)
     flags = {one.name: one.vitals["flags"] for one in cluster.answering if "flags" in one.vitals}
+    for replica in (one.name for one in cluster.replicas if one.name in flags):
+        flags[replica] = {
+            flag: value for flag, value in flags[replica].items() if flag not in VOTERS_FLAGS
+        }
     for flag in dict.fromkeys(flag for own in flags.values() for flag in own):
         values = {name: str(own[flag]).lower() for name, own in flags.items() if flag in own}
         is_obsolete = flag == "follow" and not cluster.replicated.get("migration")

@@ -32,6 +32,8 @@ def check_cluster(cluster: Cluster, causes: Sequence[Finding]) -> Iterator[Findi
     if any(member.is_leader and member.name not in failed for member in cluster.members):
         for member in unaffected:
             yield from _left_behind(cluster, member)
+    elif cluster.replicas and not any(map(cluster.is_alive, cluster.voters)):
+        yield from (_without_voters(member) for member in unaffected if member.is_replica)
     else:
         yield from _leaderless(cluster, failed, unaffected)
     yield from _elections(cluster)
@@ -57,6 +59,20 @@ def _has_waited(member: Member) -> bool:
     return waited >= limit and (member.is_settled or waited >= SETTLING_SECONDS)
 
 
+def _without_voters(replica: Member) -> Finding:
+    """Describe a replica that hears no voter, and so knows nothing about their quorum."""
+    return Finding(
+        Kind.MEMBER_ISOLATED,
+        Severity.CRITICAL if replica.is_settled else Severity.WARNING,
+        replica.name,
+        brief="reaches no voter",
+        effect=f"Writes and linearizable reads through {replica.name} fail",
+        cause=f"the read replica {replica.name} reaches no voter: it is cut off, or all are down",
+        remedy="Run `troupectl doctor` against the voters too. Start them if they are down.",
+        disables=True,
+    )
+
+
 def _leaderless(
     cluster: Cluster, failed: dict[str, str], unaffected: list[Member]
 ) -> Iterator[Finding]:
@@ -64,8 +80,9 @@ def _leaderless(
     is_short = len(cluster.voters) - len(lost) < cluster.quorum
     if is_short and len(cluster.voters) == 1:
         return  # the member's own finding says it all
-    waited = max((one.vitals.get("leaderless_seconds", 0) for one in cluster.answering), default=0)
-    is_settled = any(member.is_settled for member in cluster.answering)
+    witnesses = cluster.electorate or cluster.answering
+    waited = max((one.vitals.get("leaderless_seconds", 0) for one in witnesses), default=0)
+    is_settled = any(member.is_settled for member in witnesses)
     effect = "Writes and linearizable reads fail"
     if is_short and is_settled:
         cause = f"a quorum is {cluster.quorum} of {len(cluster.voters)} voters, and "
@@ -84,7 +101,7 @@ def _leaderless(
         age = waited + 2 * cluster.answering[0].election_seconds if waited else None
         texts = "no quorum", effect, cause, remedy
         yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", *texts, age_seconds=age)
-    elif any(map(_has_waited, cluster.answering)) and not is_short:
+    elif any(map(_has_waited, witnesses)) and not is_short:
         why, remedy = _why_undecided(cluster, failed)
         cause = f"no leader has been elected for {seconds(waited)}, {why}"
         yield Finding(Kind.NO_QUORUM, Severity.CRITICAL, "", "no quorum", effect, cause, remedy)
@@ -152,7 +169,7 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
             Kind.NO_LEADER, Severity.WARNING, name, "knows no leader", effect, cause, remedy, True
         )
     elif (progress := member.vitals.get("catch_up")) and (is_late or member.is_starting):
-        yield _catching_up(name, progress)
+        yield _catching_up(member, progress)
     elif is_late:
         newest = max(other.raft["commit_index"] for other in cluster.answering)
         entries = max(1, newest - member.raft["applied_index"])
@@ -169,7 +186,8 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
         )
 
 
-def _catching_up(name: str, progress: CatchUp) -> Finding:
+def _catching_up(member: Member, progress: CatchUp) -> Finding:
+    name, wait = member.name, "Wait" if member.is_replica else "Wait, and stop no other member"
     source = "a snapshot" if progress["unit"] == "bytes" else "the Raft log"
     figures = done_of(progress["done"], progress["total"], progress["unit"])
     if left := progress["seconds_left"]:
@@ -181,14 +199,14 @@ def _catching_up(name: str, progress: CatchUp) -> Finding:
         brief="catching up",
         effect=f"Clients of {name} must wait or use another member",
         cause=f"{name} is catching up from {source}: {figures}",
-        remedy="Wait, and stop no other member. If it is slow, check its disk, CPU and network.",
+        remedy=f"{wait}. If it is slow, check its disk, CPU and network.",
         disables=True,
         progress=progress,
     )
 
 
 def _elections(cluster: Cluster) -> Iterator[Finding]:
-    seen = [one.vitals["elections"] for one in cluster.answering if "elections" in one.vitals]
+    seen = [one.vitals["elections"] for one in cluster.electorate if "elections" in one.vitals]
     most = max(seen, key=lambda elections: elections["count"], default=None)
     if most and most["count"] > ELECTIONS_MAX:
         yield Finding(
@@ -221,7 +239,7 @@ def _joiners(cluster: Cluster) -> Iterator[Finding]:
                 remedy="Remove that obstacle. The process's own log says more.",
             )
     for member in cluster.answering:
-        if member not in cluster.voters:
+        if not (member in cluster.voters or member.is_replica):
             yield Finding(
                 Kind.LEARNER,
                 Severity.INFO,

@@ -51,7 +51,9 @@ def _two_leaders(one: Member, other: Member) -> str:
     if one.raft["term"] == other.raft["term"]:
         return f"both lead in term {one.raft['term']}"
     own, theirs = (
-        {each.id, *(peer["id"] for peer in each.figures["peers"])} for each in (one, other)
+        {each.id, *(peer["id"] for peer in each.figures["peers"])}
+        - {*each.vitals.get("replicas", ())}
+        for each in (one, other)
     )
     are_apart = quorum(len(own)) + quorum(len(theirs)) <= len(own | theirs)
     return "both lead, with member lists that allow two quorums" if are_apart else ""
@@ -81,22 +83,30 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
     others = []
     for member in cluster.members:
         if index := cluster.outvoted_at(member):
-            yield _outvoted(member, index)
+            cause = f"{member.name}'s data differs from the majority's at Raft index {index}"
+            yield _wrong_data(member, cause)
         else:
             others.append(member)
-    for one, other in combinations(others, 2):
-        if one.comparison_with(other).get("differs") or other.comparison_with(one).get("differs"):
-            yield _disputed(one, other)
+    voters = [member for member in others if not member.is_replica]
+    yield from (_disputed(*pair) for pair in combinations(voters, 2) if _differ(*pair))
+    for replica in (member for member in others if member.is_replica):
+        if names := [voter.name for voter in voters if _differ(replica, voter)]:
+            cause = f"the data of the read replica {replica.name} differs from that of "
+            yield _wrong_data(replica, cause + listed(names))
 
 
-def _outvoted(member: Member, index: int) -> Finding:
+def _differ(one: Member, other: Member) -> bool:
+    return any(a.comparison_with(b).get("differs") for a, b in ((one, other), (other, one)))
+
+
+def _wrong_data(member: Member, cause: str) -> Finding:
     return Finding(
         Kind.DATA_DIFFERS,
         Severity.CRITICAL,
         member.name,
         brief="data differs",
         effect=f"Clients of {member.name} must use another member",
-        cause=f"{member.name}'s data differs from the majority's at Raft index {index}",
+        cause=cause,
         remedy=f"Replace {member.name}. Keep its data directory, to find out what went wrong.",
         disables=True,
         stops_raft=True,

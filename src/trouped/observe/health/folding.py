@@ -102,11 +102,14 @@ def _explains_elsewhere(cluster: Cluster, cause: Finding, other: Finding) -> boo
     is_own = is_silent or other.severity is Severity.INFO or other.is_misconfiguration
     if other.kind.role is not Role.SYMPTOM or is_own or cause.kind is Kind.CONNECTIONS_REJECTED:
         return False
+    is_shared = cause.kind.role is Role.HALT or cause.kind is Kind.CPU_SHORTAGE
+    if not is_shared and any(one.name == cause.member for one in cluster.replicas):
+        return False  # no other member waits for a read replica
     if other.kind is Kind.REQUESTS_SLOW or other.member in ("", cause.peer):
         return True
     # A leader's fault reaches all clients. Around an election, any member may have been the leader.
     may_have_led = cause.member in ("", cluster.leader_name) or cluster.had_election
-    return may_have_led or cause.kind.role is Role.HALT or cause.kind is Kind.CPU_SHORTAGE
+    return may_have_led or is_shared
 
 
 def _with_symptom(cause: Finding, symptom: Finding) -> Finding:

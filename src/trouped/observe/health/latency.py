@@ -66,7 +66,8 @@ def _at_peers(cluster: Cluster, member: Member, kind: str) -> float:
 
 def _unavoidable(cluster: Cluster, member: Member, kind: str) -> float:
     """Return the latency that distant peers explain, or requests that need more CPU than usual."""
-    round_trip = max(member.pace["usual"].get(f"ping {peer.id}", 0) for peer in cluster.members)
+    pings = [member.pace["usual"].get(f"ping {peer.id}", 0) for peer in cluster.voters]
+    round_trip = max(pings, default=0)
     usual_cores = 0 if member.is_busy else member.pace["proven_load"].get("cores", 0)
     work = (member.time_share("running") - usual_cores) / member.rate(kind)
     return max(round_trip, work, EXPECTED_SECONDS_MIN)

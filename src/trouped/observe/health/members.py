@@ -34,6 +34,8 @@ class Member:
         self.problem = figures["problem"]
         """Why the figures are missing, or ""."""
         self.is_leader = figures["role"] == "leader"
+        self.is_replica = False
+        """Whether it is a read replica. `Cluster` sets it, since only the others may tell."""
         self.vitals: MemberVitals = figures.get("vitals", {})
         self.flags = self.vitals.get("flags", {})
         self.pace = self.vitals.get("pace", UNMEASURED)
@@ -151,10 +153,15 @@ class Cluster:
         """The vitals from which to read alarms, learners, unstarted members and the migration."""
         learners = self.replicated.get("learners", ())
         self.voters = [member for member in self.members if member.id not in learners]
+        for member in self.members:
+            member.is_replica = member.id in self.replicated.get("replicas", ())
+        self.replicas = [member for member in self.members if member.is_replica]
+        self.electorate = [member for member in self.answering if not member.is_replica]
+        """The members whose figures tell about elections. A replica may just be cut off."""
         self.quorum = len(self.voters) // 2 + 1
         self.leader_name = next((one.name for one in self.members if one.is_leader), "")
         self.can_commit = any(member.can_commit for member in self.members)
-        elections = [one.vitals.get("elections", {}).get("count") for one in self.answering]
+        elections = [one.vitals.get("elections", {}).get("count") for one in self.electorate]
         self.had_election = any(elections) or not self.leader_name
 
     def find(self, member_id: str) -> Member | None:

@@ -76,15 +76,24 @@ def judged(
     findings = folded(cluster, [*found, *configuration.ended_faults(cluster)])
     disabled = {finding.member for finding in found if finding.disables}
     return overview | {
-        "verdict": _verdict(findings, len(members)),
+        "verdict": _verdict(findings, cluster),
         "serving": sum(member.name not in disabled for member in members),
+        "serving_replicas": sum(member.name not in disabled for member in cluster.replicas),
         "findings": [feasible(cluster, finding).to_json() for finding in findings],
         "checked": [*_checked(cluster), *checked],
         "unchecked": [*_unchecked(cluster), *unchecked],
         "members": [
-            member.figures | _condition(member.name, findings, found) for member in members
+            member.figures | _role(member) | _condition(member.name, findings, found)
+            for member in members
         ],
     }
+
+
+def _role(member: Member) -> dict[str, Any]:
+    """Mark a read replica. A role such as "frozen" or "starting" says more, and stays."""
+    role = member.figures["role"]
+    is_plain = member.is_replica and role in ("follower", "unknown")
+    return {"is_replica": member.is_replica, "role": "replica" if is_plain else role}
 
 
 def _checked(cluster: Cluster) -> Iterator[str]:
@@ -111,9 +120,12 @@ def _unchecked(cluster: Cluster) -> Iterator[str]:
         yield f"Whether latency at {listed(busy)} is normal for so heavy a load."
 
 
-def _verdict(findings: list[Finding], members: int) -> dict[str, str]:
+def _verdict(findings: list[Finding], cluster: Cluster) -> dict[str, str]:
     if not findings:
-        return {"severity": OK, "text": f"Healthy: {counted(members, 'member')}, no findings"}
+        size = counted(len(cluster.members) - len(cluster.replicas), "member")
+        if cluster.replicas:
+            size += f" and {counted(len(cluster.replicas), 'read replica')}"
+        return {"severity": OK, "text": f"Healthy: {size}, no findings"}
     first = findings[0]
     return {"severity": first.severity.value, "text": f"{first.effect}: {first.cause}"}
 

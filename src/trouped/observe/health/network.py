@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import combinations
 from math import inf
 from os import EX_IOERR
 from statistics import median_low
 from typing import Final
 
-from trouped.observe.health.bottlenecks import innocence
+from trouped.observe.health.bottlenecks import innocence, raft_links
 from trouped.observe.health.findings import Finding, Kind, Severity
 from trouped.observe.health.members import Cluster, Member, listed
 from trouped.observe.member_view import RUN_DIRECTORY_LOST
@@ -60,7 +59,7 @@ def check_cluster(cluster: Cluster) -> Iterator[Finding]:
         is_in_transit = member.is_stopping or (member.is_starting and not member.is_settled)
         if cluster.is_alive(member) and not is_in_transit:
             steady.append(member)
-    affected = [pair for pair in combinations(steady, 2) if any(_link(*pair))]
+    affected = [pair for pair in raft_links(steady) if any(_link(*pair))]
     for pair in affected:
         unheard_first = sorted(pair, key=lambda end: any(_hears(other, end) for other in pair))
         yield from _link(*sorted(unheard_first, key=lambda end: innocence(end, affected)))
@@ -139,10 +138,12 @@ def _missing(cluster: Cluster, member: Member, observers: list[Member]) -> Itera
         urls = listed(cluster.replicated.get("unstarted_urls", {}).get(member.id, []))
         kind = Kind.MEMBER_UNSTARTED
         cause = f"{name} was added{urls and f' at {urls}'}, but has never started"
-        effect = "The cluster has less redundancy than its size suggests"
+        if not member.is_replica:
+            effect = "The cluster has less redundancy than its size suggests"
         remedy = _start_or_remove(cluster, member)
     is_out = not is_heard
-    if is_out and sum(map(cluster.is_alive, cluster.voters)) == cluster.quorum:
+    is_at_limit = sum(map(cluster.is_alive, cluster.voters)) == cluster.quorum
+    if is_out and is_at_limit and not member.is_replica:
         effect += ", and one more failure stops the cluster"
     finding = Finding(
         kind, Severity.WARNING, name, "unreachable", effect, cause, remedy, is_out, is_out
@@ -197,6 +198,9 @@ def _link(one: Member, other: Member) -> Iterator[Finding]:
         kind, cause = Kind.LINK_DOWN, f"{link} is down, although both run{error}"
     brief = f"cannot reach {other.name}"
     effect = f"Requests through {one.name} or {other.name} fail while the other leads"
+    if one.is_replica or other.is_replica:
+        replica, voter = (one, other) if one.is_replica else (other, one)
+        effect = f"Requests through {replica.name} fail while {voter.name} leads"
     yield Finding(kind, Severity.WARNING, one.name, brief, effect, cause, remedy, peer=other.name)
 
 

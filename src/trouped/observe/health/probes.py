@@ -58,5 +58,8 @@ def _slow_steps(member: Member, probe: Probe, probes: Sequence[Probe]) -> Iterat
     """Between distant members all requests take long, so they are compared with the fastest."""
     for step, taken in probe.seconds.items():
         usual = 0 if step is Step.HANDSHAKE else min(one.seconds.get(step, taken) for one in probes)
+        if member.is_replica and step is not Step.HANDSHAKE:  # it may be far from the others
+            trips = (link.get("round_trip_min_us") or 0 for link in member.links.values())
+            usual = max(usual, max(trips, default=0) / 1e6)
         if taken >= max(SLOW_SECONDS, min(SLOW_FACTOR * usual, member.election_seconds / 2)):
             yield f"{step} at {probe.url} took {seconds(taken)} at best"

@@ -390,6 +390,8 @@ class MemberVitals(TypedDict, total=False):
     space: Space
     alarms: list[Alarm]
     learners: list[str]
+    replicas: list[str]
+    """The learners that are read replicas."""
     unstarted: list[str]
     unstarted_urls: dict[str, list[str]]
     client_urls: dict[str, list[str]]

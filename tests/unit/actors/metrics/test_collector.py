@@ -346,9 +346,9 @@ def test_cached_acceptance_is_rechecked_when_the_call_needs_it(member: Member) -
     assert requests(PUT, told) is None
 
     assert requests(PUT, told | {b"hasleader": b"true"}) == NO_LEADER
-    member.status.is_learner = True
+    member.status.is_ordinary_learner = True
     assert requests(PUT, told) == NOT_SUPPORTED_FOR_LEARNER
-    member.status.is_learner = False
+    member.status.is_ordinary_learner = False
     assert requests(PUT, told) is None
 
 
