@@ -51,7 +51,7 @@ def configured(settings: FlagValues, environ: Mapping[str, str]) -> Config:
         from trouped.supervisor.config.recipients import with_recipients  # it is optional
 
         config = with_recipients(config)
-    else:
+    elif config.backup_url:
         _check_recipients_not_ignored([*mentioned, *settings.file_keys])
     return complete(config)
 

@@ -12,6 +12,8 @@ from trouped.supervisor.config.errors import ConfigError
 
 def with_recipients(config: Config) -> Config:
     """Return `config` with the keys of both flags in `backup_recipients`. Raises ConfigError."""
+    if not (config.backup_url or any(config.backup_recipients) or config.backup_recipients_file):
+        return replace(config, backup_recipients=())  # a template whose backup is turned off
     values = config.backup_recipients if "backup-recipient" in config.explicit else None
     path = config.backup_recipients_file if "backup-recipients-file" in config.explicit else None
     try:

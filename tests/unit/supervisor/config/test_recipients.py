@@ -105,6 +105,18 @@ def test_recipients_need_a_backup_url():
         parse([f"--backup-recipient={KEYS[0]}"], {})
 
 
+@pytest.mark.parametrize(
+    ("arguments", "environ"),
+    [
+        (["--backup-url=", "--backup-recipient=", "--backup-recipients-file="], {}),
+        ([], {"ETCD_BACKUP_URL": "", "ETCD_BACKUP_RECIPIENT": ""}),
+        ([], {"ETCD_BACKUP_RECIPIENTS_FILE": ""}),
+    ],
+)
+def test_recipients_may_be_empty_without_a_backup(arguments, environ):
+    assert parse(arguments, environ).backup_recipients == ()
+
+
 def test_settings_in_an_old_recording_have_no_recipients():
     values = parse([], {}).for_actors().to_dict()
     del values["backup_recipients"], values["backup_recipients_file"]
