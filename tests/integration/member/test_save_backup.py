@@ -43,6 +43,17 @@ def test_the_backup_has_etcdctls_format(member: Member, client: Client, tmp_path
         assert there.get(b"big") == client.get(b"big")
 
 
+def test_a_pipe_or_a_link_to_a_stream_is_not_replaced(member: Member, tmp_path: Path) -> None:
+    pipe, link = tmp_path / "pipe", tmp_path / "link"
+    os.mkfifo(pipe)
+    with (tmp_path / "redirected").open("w") as file:
+        link.symlink_to(f"/proc/{os.getpid()}/fd/{file.fileno()}")
+        results = [save(path, f"--endpoints={member.endpoint}") for path in (pipe, link)]
+
+    assert [(one.returncode, "regular file" in one.stderr) for one in results] == [(1, True)] * 2
+    assert (pipe.is_fifo(), link.is_symlink()) == (True, True)
+
+
 def test_a_backup_can_be_saved_from_etcd(etcd_member: Member, tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
 

@@ -47,6 +47,8 @@ def save(
         raise CommandError(
             f"snapshot must be requested to one selected node, not multiple [{several}]"
         )
+    if _is_special(path):
+        raise CommandError(f"{path} is a device or a stream; give the name of a regular file")
     part = path.with_name(path.name + ".part")
     try:
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
@@ -60,6 +62,13 @@ def save(
     finally:
         part.unlink(missing_ok=True)
     return copy.version, warning
+
+
+def _is_special(path: Path) -> bool:
+    """Return whether the rename would replace something like /dev/null, /dev/stdout or a pipe."""
+    if path.is_symlink() and path.readlink().is_relative_to("/proc"):
+        return True  # even if the stream is redirected to a regular file
+    return path.exists() and not (path.is_file() or path.is_dir())
 
 
 class _Copy:
