@@ -66,6 +66,8 @@ class Client:
             response = parse(signature.response, await responses.next())
             self._note("<-", response)
             world.counts[f"answered {method}"] += 1
+            if self.member.is_replica:
+                world.counts["answered by a replica"] += 1
             return response
 
         try:

@@ -28,6 +28,7 @@ import trouped.transport.local.streams
 from tests.sim.faults import lasting
 from trouped.actors.archiver.actor import Archiver
 from trouped.actors.archiver.correction import Correction
+from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv import scans
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.reads import Reads
@@ -347,6 +348,19 @@ def reads_are_not_as_new_as_their_index() -> list[Change]:
         original(self, read_id, 0)
 
     return [(Reads, "confirmed", confirmed)]
+
+
+def replicas_read_without_an_index() -> list[Change]:
+    """A replica serves a linearizable read from its database at once, without ReadIndex."""
+    original = LocalDispatcher.read
+
+    def read(self: Any, call: Any, serve: Any, *, serializable: bool) -> None:
+        if self._status.is_replica:
+            self.probe(call, serve, serializable=True)
+        else:
+            original(self, call, serve, serializable=serializable)
+
+    return [(LocalDispatcher, "read", read)]
 
 
 def read_ids_begin_anew() -> list[Change]:

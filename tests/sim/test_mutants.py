@@ -48,6 +48,7 @@ FINDINGS = {
     "snapshots_recorded_without_sync": ("catch-up", "an acknowledgement before its sync"),
     "reads_of_the_only_voter_beside_learners": ("learner-ahead", r"\d follows \d"),
     "reads_are_not_as_new_as_their_index": ("learner-ahead", r"\d follows \d"),
+    "replicas_read_without_an_index": ("general", r"\d follows \d"),
     "late_renewals_are_held": ("fleet", "expired although it was renewed in time"),
     "holds_trust_a_lagging_database": ("fleet", "expired although it was renewed in time"),
     "holds_trust_an_earlier_grant": ("fleet", "expired although it was renewed in time"),

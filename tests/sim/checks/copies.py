@@ -33,10 +33,16 @@ class CopyCheck:
         """The IDs of the members that have miscalculated, or have got a snapshot from one."""
         self.wrong: set[int] = set()
         """Those of them whose state is wrong now."""
+        self._replica_ids: set[int] = set()
         self._replaced: dict[int, Path] = {}  # right databases that wrong snapshots have replaced
         self._outcomes: dict[int, bytes] = {}
         self._trusted_at: dict[Member, float] = {}
         cluster.scheduler.after(POLL_SECONDS, self._poll)
+
+    @property
+    def tainted_voters(self) -> set[int]:
+        """A wrong replica is no reason for an alarm, or for a voter to doubt its data."""
+        return self.tainted - self._replica_ids
 
     def computed(self, member: Member, index: int, outcome: Outcome) -> None:
         """Results are kept for retries and travel in snapshots, so all members need the same."""
@@ -46,6 +52,8 @@ class CopyCheck:
 
     def applied(self, member: Member, machine: Machine) -> None:
         index = machine.applied_index
+        if member.is_replica:
+            self._replica_ids.add(member.id)
         if index < member.applied_index:
             member.world.note("database fell back", member)
         member.applied_index, self.applied_index = index, max(index, self.applied_index)
@@ -79,11 +87,12 @@ class CopyCheck:
 
     def _poll(self) -> None:
         cluster = self._cluster
-        for member in cluster.members:
+        for member in cluster.servers:
             if not member.id or member.transport.trust <= Trust.UNCONTESTED:
                 self._trusted_at[member] = cluster.scheduler.now
             else:
-                assert self.tainted, f"{member} doubts its data, although none is wrong"
+                suspects = self.tainted if member.is_replica else self.tainted_voters
+                assert suspects, f"{member} doubts its data, although none is wrong"
             if member.volume.limit_bytes is not None or member.id not in self.wrong:
                 self._replaced.pop(member.id, None)
             elif member.node and (path := self._replaced.get(member.id)):

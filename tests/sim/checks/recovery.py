@@ -43,7 +43,7 @@ class Recovery:
         while True:
             if cluster.scheduler.now > patient_until:
                 await self._settle_dispute()
-            for member in list(cluster.members):
+            for member in cluster.servers:
                 is_stopped = recorded_quarantine(member.data_dir / "member") and not member.is_on
                 if is_stopped and not cluster.plan.manages_members:
                     await self._replace(member)
@@ -74,7 +74,7 @@ class Recovery:
     def _needs_operator(self, owner: int, alarm: int) -> bool:
         if alarm == NOSPACE:
             return self._cluster.plan.flags.get("manage-space") != "true"
-        assert self._cluster.copies.tainted, "a false CORRUPT alarm"
+        assert self._cluster.copies.tainted_voters, "a false CORRUPT alarm"
         return owner != ALARM_ID  # as in etcd, the alarms of etcd's own checks stay
 
     async def check(self) -> None:
@@ -83,7 +83,7 @@ class Recovery:
         await self._world.until("the alarms end", lambda: not self._history.alarms)
         await self._world.until("the repair ends", lambda: not self._is_replacing)
         await cluster.await_whole()
-        for member in list(cluster.members):
+        for member in cluster.servers:
             self._world.awaited = f"{member} takes and audits a write, and has the right keys"
             while not await self._serves(Client(cluster, "checker", member=member)):
                 await asyncio.sleep(1.0)
@@ -134,4 +134,4 @@ class Recovery:
         self._world.counts["backup restored"] += 1
 
     async def _until(self, what: str, combine, holds) -> None:
-        await self._world.until(what, lambda: combine(map(holds, self._cluster.members)))
+        await self._world.until(what, lambda: combine(map(holds, self._cluster.servers)))

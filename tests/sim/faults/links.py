@@ -56,7 +56,7 @@ async def isolate(member: Member) -> None:
 
 
 async def partition(member: Member) -> None:
-    with cut_off(member, member.chance.choice(member.cluster.members)):
+    with cut_off(member, member.chance.choice(member.cluster.servers)):
         await a_while(member)
 
 
@@ -80,13 +80,13 @@ async def slow_links(member: Member) -> None:
 
 async def bad_weather(member: Member) -> None:
     chances = {fate: member.chance.choice((0.0, 0.01, 0.1, 0.5)) for fate in Weather._fields}
-    with weather(member.cluster.members, **chances):
+    with weather(member.cluster.servers, **chances):
         await a_while(member)
 
 
 async def echo(member: Member) -> None:
     """Kill a gateway whose proposals arrive once more after its successor has started."""
-    with weather(member.cluster.members, echo=1.0):
+    with weather(member.cluster.servers, echo=1.0):
         await asyncio.sleep(0.8)
     member.kill("gateway-0")
 

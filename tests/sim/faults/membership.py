@@ -10,7 +10,7 @@ from tests.sim.member import Member
 
 async def replace(member: Member) -> None:
     """Give a member an empty disk."""
-    if member.cluster.plan.manages_members:
+    if member.cluster.plan.manages_members or member.is_replica:
         member.wipe()
         member.start()
     else:
@@ -21,8 +21,11 @@ async def remove_and_add(member: Member) -> None:
     await remove(member)
     await a_while(member)
     member.wipe()
-    await add(member)
-    await promote(member)
+    if member.is_replica:
+        await _join_as_replica(member)
+    else:
+        await add(member)
+        await promote(member)
 
 
 async def grow_and_shrink(member: Member) -> None:
@@ -37,9 +40,16 @@ async def grow_and_shrink(member: Member) -> None:
         await remove(member)
 
 
+async def exchange_replica(member: Member) -> None:
+    """Let another replica join, and perhaps remove this one."""
+    await add_replica(member.cluster)
+    if member.chance.random() < 0.5:
+        await remove(member)
+
+
 async def remove(member: Member) -> None:
     await _ask(member, "MemberRemove", "member not found", ID=await _id_of(member))
-    member.cluster.members.remove(member)
+    (member.cluster.learners if member.is_replica else member.cluster.members).remove(member)
     member.is_held = True
 
 

@@ -26,9 +26,9 @@ async def _strike(cluster: Cluster, fault: Fault, seconds: float) -> None:
         member = await cluster.world.next_event(chance.choice(DELICATE_MOMENTS), seconds)
     else:
         await asyncio.sleep(chance.uniform(0, seconds))
-    if member not in cluster.members:
+    if member not in cluster.servers:
         leaders = [one for one in cluster.members if one is cluster.leader]
-        member = chance.choice(cluster.members + leaders)
+        member = chance.choice(cluster.servers + leaders)
     await inject(fault, member)
 
 

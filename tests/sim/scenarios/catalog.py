@@ -25,6 +25,7 @@ GENERAL_EVENTS = (
         "snapshot recorded",
         "database fell back",
     ),
+    *("replica added", "replica added to one voter", "answered by a replica"),
     *("stopped by DivergedError", "stopped by WalCorruptError", "stopped by MemberRemovedError"),
     "refused with etcdserver: request timed out",
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
+from random import Random
 from typing import ClassVar
 
 from tests.sim import plan
@@ -26,6 +27,8 @@ RECOVERY_SECONDS_MAX = 40.0
 REPLACEMENT_SECONDS_MAX = 80.0
 LASTING_TURNS = max(13, len(lasting.FAULTS))
 """Even seeds take the lasting faults in turn. A new one takes a spare turn, and moves none."""
+REPLICA_LOSSES = (data.miscalculate, data.damage, membership.replace, membership.exchange_replica)
+"""Even a single voter survives these."""
 
 
 class Scenario:
@@ -84,6 +87,7 @@ class General(Scenario):
     sizes = (1, 3, 3, 3, 3, 3, 3, 5)
     faults = (*Scenario.faults, machines.fill_disk, machines.fill_disk)
     learner_share = 0.4
+    replica_counts = (0, 0, 0, 1, 1, 2)
     seconds_max = 150.0
 
     def draw_plan(self) -> plan.Plan:
@@ -103,15 +107,26 @@ class General(Scenario):
         if is_due:
             self.world.note(f"FAULT {lasting.FAULTS[turn].__name__}", self.cluster.members[0])
             await lasting.FAULTS[turn](self.cluster)
+        await self._add_replicas()
         if self.cluster.plan.has_users:
             await enable_auth(Client(self.cluster, "founder"))
+
+    async def _add_replicas(self) -> None:
+        """Their number has a random stream of its own, and so shifts no other draw of the seed."""
+        for _ in range(Random(f"replicas {self.world.seed}").choice(self.replica_counts)):
+            replica = await membership.add_replica(self.cluster)
+            is_sole = self.cluster.plan.size == 1
+            self.world.note("replica added to one voter" if is_sole else "replica added", replica)
 
     async def disturb(self) -> None:
         cluster, faults = self.cluster, self.draw_faults(3, 10)
         if cluster.plan.flags["enable-faults"] == "true":
             faults += clients.FAULTS * 3
         losses = [*data.FAULTS, membership.replace] if cluster.plan.size > 1 else []
-        if self.chance.random() < 0.5:
+        if cluster.replicas and self.chance.random() < 0.4:
+            loss = self.chance.choice(REPLICA_LOSSES)
+            faults.append(_at(self.chance.choice(cluster.replicas), loss))
+        elif self.chance.random() < 0.5:
             faults.append(self.chance.choice([*losses, membership.grow_and_shrink]))
         await strike(cluster, faults, self.chance.uniform(6, 14))
 
