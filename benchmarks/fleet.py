@@ -11,7 +11,7 @@ import json
 import re
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -23,7 +23,7 @@ from benchmarks.load import go_load
 from benchmarks.load.generator import GeneratorError
 from benchmarks.report import page, results, tables
 from benchmarks.servers.children import tied_to_parent
-from benchmarks.servers.clusters import clusters
+from benchmarks.servers.clusters import Cluster, clusters
 from benchmarks.servers.members import Server
 
 FLEETS: Final = ("500", "5000", "500,secure")
@@ -52,19 +52,34 @@ def measure(
     # The logins precede the measurement, so cheap password hashes only shorten the run.
     server = replace(servers[which], extra=(*servers[which].extra, "--bcrypt-cost=4"))
     with clusters([server], MEMBERS, parent, tls=bool(secure)) as (cluster,):
-        flags = {"services": services, "seconds": seconds, "auth": bool(secure)}
-        command = go_load.command("fleet", go_load.target(cluster) | flags)
-        with subprocess.Popen(
-            tied_to_parent(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        ) as generator:
-            assert generator.stdout is not None
-            if not generator.stdout.readline():
-                raise GeneratorError(f"{fleet} services could not register at {server.label}")
-            (roles,) = idle.measure([cluster], seconds)
-            found = json.loads(generator.communicate()[0].splitlines()[-1])
-        for node in cluster.nodes:
-            node.kill()  # a graceful stop would wait for a quorum
-    totals = {name: MEMBERS * mean for name, mean in roles["member"].items()}
+        return serve(cluster, int(services), seconds, auth=bool(secure))
+
+
+def serve(
+    cluster: Cluster,
+    services: int,
+    seconds: float,
+    *,
+    auth: bool = False,
+    once_registered: Callable[[], None] = lambda: None,
+) -> dict[str, Any]:
+    """Run a fleet, kill the cluster, and return the totals of its members."""
+    flags = {"services": services, "seconds": seconds, "auth": auth}
+    command = go_load.command("fleet", go_load.target(cluster) | flags)
+    with subprocess.Popen(
+        tied_to_parent(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as generator:
+        assert generator.stdout is not None
+        if not generator.stdout.readline():
+            raise GeneratorError(
+                f"{services} services could not register at {cluster.server.label}"
+            )
+        once_registered()
+        (roles,) = idle.measure([cluster], seconds)
+        found = json.loads(generator.communicate()[0].splitlines()[-1])
+    for node in cluster.nodes:
+        node.kill()  # a graceful stop would wait for a quorum
+    totals = {name: len(cluster.nodes) * mean for name, mean in roles["member"].items()}
     failures = found["lost_leases"] + found["errors"]
     return {**totals, **found["events"], "failures": failures, "roles": roles}
 

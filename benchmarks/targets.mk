@@ -2,7 +2,7 @@
 .PHONY: bench bench-quick bench-kubernetes bench-idle bench-rounds bench-size bench-scale \
 	bench-compaction bench-watch bench-maintenance bench-leases bench-users bench-audit \
 	bench-backup bench-v2 bench-neighbours bench-rolling-restart bench-sites bench-distance \
-	bench-fleet bench-bulk bench-targets bench-docs
+	bench-fleet bench-replicas bench-bulk bench-targets bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: nine minutes
 	$(PYTHON) -m benchmarks.throughput
@@ -27,6 +27,9 @@ bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sust
 
 bench-fleet:       ## CPU and event times with 500 and 5,000 connected services: six minutes
 	$(PYTHON) -m benchmarks.fleet
+
+bench-replicas:    ## what read replicas add, and what they cost the voters; needs root: five minutes
+	$(PYTHON) -m benchmarks.replicas
 
 bench-bulk:        ## CPU and disk writes of large values and txns, streams and deletes: three minutes
 	$(PYTHON) -m benchmarks.bulk

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from benchmarks.clients.unary import CallError, status
+from benchmarks.clients.unary import CallError, call, status
 from benchmarks.servers import procfs
 from benchmarks.servers.members import (
     Member,
@@ -66,6 +66,29 @@ class Cluster:
         for node in self.nodes:
             node.wait()
         self.find_leader()
+
+    def add_replica(self, node: Member) -> None:
+        """Add a member as a read replica, start it, and wait until it serves.
+
+        The voters need --strict-reconfig-check=false if they have only just started.
+        """
+        request = rpc_pb2.MemberAddRequest(peerURLs=[node.peer_url], isLearner=True)
+        call(self.find_leader().endpoint, "Cluster/MemberAdd", request)
+        self.nodes.append(node)
+        flags = (*self.server.extra, "--read-replica", "--initial-cluster-state=existing")
+        node.server = replace(self.server, extra=flags)
+        node.peers = ",".join(f"{one.name}={one.peer_url}" for one in self.nodes)
+        node.folder.mkdir(exist_ok=True)
+        node.start()
+
+    def remove(self, node: Member) -> None:
+        """Kill a member, and remove it from the membership."""
+        node.kill()
+        self.nodes.remove(node)
+        leader = self.find_leader().endpoint
+        listed = call(leader, "Cluster/MemberList", rpc_pb2.MemberListRequest())
+        ids = {one.name: one.ID for one in rpc_pb2.MemberListResponse.FromString(listed).members}
+        call(leader, "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=ids[node.name]))
 
     def stop(self) -> None:
         """Stop all members."""

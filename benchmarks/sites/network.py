@@ -25,7 +25,7 @@ from benchmarks.servers.clusters import Cluster, make_certificate
 from benchmarks.servers.members import Member, Server
 from trouped.etcdpb import rpc_pb2 as pb
 
-ADDRESSES: Final = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
+VOTERS: Final = 3
 SETTLE_SECONDS: Final = 2.0
 OUTSIDE: Final = "TROUPED_BENCH_OUTER_NETWORK"
 
@@ -38,6 +38,10 @@ def enter_own_network() -> None:
         environment = os.environ | {OUTSIDE: own, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
         command = ["unshare", "--net", sys.executable, *sys.orig_argv[1:]]
         os.execvpe("unshare", command, environment)
+
+
+def _address(site: int) -> str:
+    return f"10.77.0.{site + 1}"
 
 
 @dataclass
@@ -55,7 +59,7 @@ class SiteMember(Member):
     @property
     def peer_url(self) -> str:
         """The URL at which peers reach this member."""
-        return f"http{'s' if self.certificate else ''}://{ADDRESSES[self.site]}:2380"
+        return f"http{'s' if self.certificate else ''}://{_address(self.site)}:2380"
 
     def command(self) -> list[str]:
         """Return the server's command line."""
@@ -63,18 +67,23 @@ class SiteMember(Member):
 
 
 class Sites(ExitStack):
-    """Three members, which are named by their numbers. A round trip takes 1 ms at first."""
+    """Three members, which are named by their numbers. A round trip takes 1 ms at first.
 
-    def __init__(self, server: Server, folder: Path, *, tls: bool = False) -> None:
+    The `spares` have the sites after theirs, and do not belong to the initial cluster.
+    """
+
+    def __init__(self, server: Server, folder: Path, *, tls: bool = False, spares: int = 0) -> None:
         super().__init__()
-        self._wan = self._helper(go_load.command("wan", {"sites": len(ADDRESSES)}))
-        self._hosts = [self._add_site(site) for site in range(len(ADDRESSES))]
-        certificate = make_certificate(folder, ADDRESSES) if tls else None
-        self.members = [
+        self._sites = range(VOTERS + spares)
+        self._wan = self._helper(go_load.command("wan", {"sites": len(self._sites)}))
+        self._hosts = [self._add_site(site) for site in self._sites]
+        certificate = make_certificate(folder, [*map(_address, self._sites)]) if tls else None
+        everyone = [
             SiteMember(server, folder / f"m{site}", f"m{site}", site=site, wrapper=host)
             for site, host in enumerate(self._hosts)
         ]
-        for member in self.members:
+        self.members, self.spares = everyone[:VOTERS], everyone[VOTERS:]
+        for member in everyone:
             member.folder.mkdir()
             member.certificate = certificate
             self.callback(member.kill)
@@ -105,7 +114,7 @@ class Sites(ExitStack):
         self.callback(_ip, (), f"link del site{site}")
         _ip(
             host,
-            f"addr add {ADDRESSES[site]}/24 dev wan{site}",
+            f"addr add {_address(site)}/24 dev wan{site}",
             f"link set wan{site} mtu 9000 txqueuelen 5000 up",
             f"addr add 10.78.{site}.2/24 dev clients",
             "link set clients up",
@@ -120,12 +129,12 @@ class Sites(ExitStack):
 
     def link_around(self, site: int, ms: float, **quality: float) -> None:
         """Set the links of one site."""
-        for other in set(range(len(ADDRESSES))) - {site}:
+        for other in set(self._sites) - {site}:
             self.link(site, other, ms, **quality)
 
     def link_all(self, ms: float, **quality: float) -> None:
         """Set all links."""
-        for one, other in combinations(range(len(ADDRESSES)), 2):
+        for one, other in combinations(self._sites, 2):
             self.link(one, other, ms, **quality)
 
     def sync_delay_file(self, site: int) -> Path:
@@ -134,7 +143,7 @@ class Sites(ExitStack):
         member.wrapper += tuple(go_load.command("slowsync", {"delay-file": "sync-delay"}))
         return member.folder / "sync-delay"
 
-    def start(self, *flags: str, leader: int | None = None) -> None:
+    def start(self, *flags: str, leader: int | None = None) -> Cluster:
         """Start the members, and move the leadership. Raises MemberError."""
         for member in self.members:
             member.server = replace(member.server, extra=(*member.server.extra, *flags))
@@ -145,6 +154,7 @@ class Sites(ExitStack):
             request = pb.MoveLeaderRequest(targetID=target)
             call(cluster.find_leader().endpoint, "Maintenance/MoveLeader", request)
             time.sleep(SETTLE_SECONDS)
+        return cluster
 
     def put(self, site: int, size: int = 1, timeout: float = 10.0) -> bool:
         """Put an incompressible value under a new key, and return whether that has succeeded."""

@@ -16,11 +16,13 @@ import (
 var (
 	arrivalRate = flag.Float64("rate", 20, "requests per second")
 	timesEvents = flag.Bool("events", false, "time each put's event at a watch on every member")
+	alsoWatched = flag.String("also-watched", "", "further members, which get a watch but no requests")
+	putShare    = flag.Float64("put-share", 0.5, "share of the requests that are puts")
 )
 
 // timeEvents watches every member. Each value is the time since `start` at which it was sent.
 func timeEvents(start time.Time, events *latencies) {
-	for _, member := range strings.Split(*endpoints, ",") {
+	for _, member := range strings.Split(strings.TrimSuffix(*endpoints+","+*alsoWatched, ","), ",") {
 		responses := connectTo(member).Watch(background, "/steady/", etcd.WithPrefix(), etcd.WithCreatedNotify())
 		<-responses
 		go func() {
@@ -36,8 +38,8 @@ func timeEvents(start time.Time, events *latencies) {
 	}
 }
 
-// runSteady sends puts and linearizable gets, half each, at random times and whether or not earlier
-// ones have been answered, as independent clients do.
+// runSteady sends puts and linearizable gets at random times, whether or not earlier ones
+// have been answered, as independent clients do.
 func runSteady() any {
 	client, epoch := connect(), time.Now()
 	var puts, gets, events latencies
@@ -55,7 +57,7 @@ func runSteady() any {
 			defer cancel()
 			key, sent, kind := fmt.Sprint("/steady/", rand.IntN(1000)), time.Now(), &gets
 			var err error
-			if rand.IntN(2) == 0 {
+			if rand.Float64() < *putShare {
 				kind = &puts
 				stamp := sent.Sub(epoch).String()
 				_, err = client.Put(ctx, key, stamp+strings.Repeat(" ", max(0, *valueBytes-len(stamp))))
