@@ -251,6 +251,7 @@ class SupervisorVitals:
             "manage-members": config.manage_members,
             "manage-space": config.manage_space,
             "backup-url": "set" if config.backup_url else "unset",
+            "backup-recipient": " and ".join(config.backup_recipients) or "unset",
             "follow": "set" if config.follow else "unset",
             "audit-log": "set" if config.audit_log else "unset",
         }

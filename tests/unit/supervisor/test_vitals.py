@@ -48,3 +48,12 @@ def test_an_unreadable_ledger_is_an_error(run_dir: Path) -> None:
 
     with pytest.raises(RuntimeError, match="cannot read the member's faults"):
         faults(run_dir)
+
+
+def test_the_backups_recipients_are_among_the_flags_that_must_agree(run_dir: Path) -> None:
+    settings = {"backup_recipients": ("age1a", "age1b"), "data_dir": str(run_dir)}
+    config = context(run_dir, "", settings).config
+
+    flags = SupervisorVitals(make_shm(run_dir), config, run_dir).read()["flags"]
+
+    assert flags["backup-recipient"] == "age1a and age1b"

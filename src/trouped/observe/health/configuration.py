@@ -14,7 +14,10 @@ EXPIRY_SECONDS: Final = 30 * 86400
 EXPIRY_SHARE: Final = 0.3
 """Issuers such as cert-manager renew a certificate when a third of its lifetime is left."""
 FAULTS_SHOWN: Final = 3
-VOTERS_FLAGS: Final = ("pre-vote", "auto-compaction-retention", "backup-url", "manage-members")
+VOTERS_FLAGS: Final = (
+    *("pre-vote", "auto-compaction-retention", "manage-members"),
+    *("backup-url", "backup-recipient"),
+)
 """The flags on which a read replica, which never leads, need not agree."""
 
 
