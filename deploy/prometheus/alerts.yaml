@@ -44,13 +44,17 @@ groups:
           summary: Members have vanished from service discovery, so the other alerts cannot see them.
           description: "{{ $value }} targets are left."
 
-      # Read replicas do not count. Up to release 0.7, every target is taken for a voter.
+      # Read replicas do not count, and a job of nothing but replicas has no quorum to lose. Up to
+      # release 0.7, every target is taken for a voter.
       - alert: TroupedQuorumLost
         expr: >-
           sum without (instance, pod) (up{job=~".*trouped.*"} * trouped_is_voter or up{job=~".*trouped.*"})
           < (min without (instance, pod) (
             trouped_voters or count without (instance, pod) (up{job=~".*trouped.*"})
           ) + 1) / 2
+          and count without (instance, pod) (
+            up{job=~".*trouped.*"} unless last_over_time(trouped_is_read_replica[1d]) == 1
+          )
         for: 3m
         labels: {severity: critical}
         annotations:

@@ -76,6 +76,8 @@ tests:
       - {series: 'trouped_is_voter{job="trouped", instance="m2"}', values: 1x29 stale}
       - {series: 'trouped_is_voter{job="trouped", instance="r1"}', values: _x30 0x30}
       - {series: 'trouped_is_voter{job="trouped", instance="r2"}', values: _x30 0x30}
+      - {series: 'up{job="trouped-replica", instance="r3"}', values: 1x9 0x50}
+      - {series: 'trouped_is_read_replica{job="trouped-replica", instance="r3"}', values: 1x9 stale}
     alert_rule_test:
       - {alertname: TroupedQuorumLost, eval_time: 29m}
       - alertname: TroupedQuorumLost
