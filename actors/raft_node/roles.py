@@ -108,7 +108,11 @@ def describe(node: RawNode, member_id: int) -> dict[str, Any]:
         "leader": f"{status.lead:x}",
         "role": str(status.raft_state),
         "progress": {
-            f"{member:x}": {"match": progress.match, "next": progress.next}
+            f"{member:x}": {
+                "match": progress.match,
+                "next": progress.next,
+                "is_learner": progress.is_learner,
+            }
             for member, progress in status.progress.items()
         },
         "status": json.loads(str(status)),

@@ -115,13 +115,13 @@ class CauseFinder:
         return QUORUM, f"{senders[-1]:x} answered last" if senders else ""
 
     def _lagging_followers(self, member: str) -> str:
-        """Ask the raft node which followers have not acknowledged its whole log."""
+        """Ask the raft node which other voters have not acknowledged its whole log."""
         stats = (ask_actor(self._index.view, RAFT_NODE, "stats") if self._may_query else None) or {}
         last = stats.get("last_index", 0)
         lagging = [
             follower
             for follower, progress in stats.get("progress", {}).items()
-            if follower != member and progress["match"] < last
+            if follower != member and progress["match"] < last and not progress.get("is_learner")
         ]
         return f"no answer yet from {', '.join(lagging)}" if lagging else ""
 

@@ -14,6 +14,7 @@ from tests.support.observe.chromium import Browser, chromium
 from tests.support.observe.page import shows
 from tests.support.supervisor.toys import eventually
 from trouped.cli.troupectl import run
+from trouped.observe.peek import ask_actor
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
@@ -55,6 +56,12 @@ def test_frozen_replica_is_shown_with_its_lag(
 
         eventually(top_shows_lag, "top shows the lag")
         eventually(lambda: re.search(series, scrape(voter), re.M), "the metric shows the lag")
+
+
+def test_leader_reports_that_it_awaits_no_replica(pair: Cluster) -> None:
+    progress = ask_actor(pair.members[0].view, "raft-node", "stats", 60)["progress"]
+
+    assert sorted(one["is_learner"] for one in progress.values()) == [False, True]
 
 
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
