@@ -13,11 +13,14 @@ AGREEMENT_SECONDS, so an unreachable member does not delay readiness.
 As in etcd, gRPC clients that connect before the gateway is ready must wait, because they would
 otherwise see an outdated or missing name and URLs. If the database already holds the current
 attributes, as after a plain restart, the member serves clients at once, even without a leader.
+
+A learner with --read-replica also publishes that it is a replica, which makes it serve. It is
+refused while any member is too old for that, and does not become ready until all are upgraded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgpack
@@ -56,14 +59,16 @@ class Publisher:
         client_urls: Sequence[str],
         ready: Callable[[], None],
         lowest_release: Callable[[], int],
-        read_replica: bool = False,
+        older_peers: Callable[[int], Mapping[int, int]],
+        read_replica: bool,
         clock: Callable[[], float] | None = None,
     ) -> None:
         """`ready()` is called once the member's name and client URLs have been published.
 
         `lowest_release()` returns TransportState.lowest_release, the lowest release among the
-        members.
+        members. `older_peers` is PeerStatus.older_than.
         """
+        self._older_peers = older_peers
         self._lowest_release = lowest_release
         self._clock = clock or env.monotonic
         self._agreement_deadline: float | None = None
@@ -77,6 +82,8 @@ class Publisher:
         self.done = False
         self.error = ""
         """Why the last proposal failed, if it did."""
+        self.refusal = ""
+        """Why this member cannot be a read replica at present, if it is meant to be one."""
 
     def is_known(self) -> bool:
         """Whether the database already holds this member's current name and client URLs."""
@@ -122,20 +129,41 @@ class Publisher:
         elif publish and not published:
             self._propose(members, release)
 
+    def restore_replica(self) -> None:
+        """Publish again if an older member has made this running replica an ordinary learner."""
+        if self._in_flight:
+            return
+        with self._reader.view() as view:
+            members, release = view.members(), view.release()
+        if self._wants_replica(members) and not self._is_in(members):
+            self._propose(members, release)
+
     def _propose(self, members: Sequence[Member], release: int) -> None:
         name, urls = self._attributes
-        if len(members) == 1:
-            data = self.attributes(RELEASE)
-        elif not self._wants_replica(members):
-            data = msgpack.packb((self._member_id, name, list(urls)))
-        elif release >= REPLICA_RELEASE:
-            data = msgpack.packb((self._member_id, name, list(urls), release, True))
-        else:
-            self.error = "a read replica needs trouped 0.8 or later on every member"
+        is_replica = self._wants_replica(members)
+        self.refusal = self._replica_refusal(members, release) if is_replica else ""
+        if self.refusal:
             return
+        if is_replica:  # older releases take any fourth field for the release, so the mark is fifth
+            data = msgpack.packb((self._member_id, name, list(urls), release, True))
+        elif len(members) == 1:
+            data = self.attributes(RELEASE)
+        else:
+            data = msgpack.packb((self._member_id, name, list(urls)))
         failpoints.hit("beforePublishing")
         self._in_flight = True
         self._proposals.add(Op.MEMBER_ATTRIBUTES, data, Outcome(self._finished))
+
+    def _replica_refusal(self, members: Sequence[Member], release: int) -> str:
+        older = self._older_peers(REPLICA_RELEASE)
+        if names := [one.name or f"{one.id:x}" for one in members if one.id in older]:
+            return f"every member needs trouped 0.8 or later; upgrade {', '.join(sorted(names))}"
+        if release < REPLICA_RELEASE:
+            return (
+                "the leader has not seen every member run trouped 0.8 or later; "
+                "start or remove the members that are down"
+            )
+        return ""
 
     def _awaits_agreement(self, version: str | None, release: int) -> bool:
         lowest = self._lowest_release()

@@ -17,6 +17,7 @@ from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.resources import Resources
 from trouped.api.v3.health import HealthService
+from trouped.base.wait_log import WaitLog
 from trouped.environment import env
 
 
@@ -48,6 +49,7 @@ class Startup:
             name=actor.context.member_name,
             client_urls=config.advertise_client_urls,
             ready=self._become_ready,
+            older_peers=status.peers.older_than,
             read_replica=config.read_replica,
             lowest_release=lambda: status.lowest_release,
         )
@@ -57,8 +59,11 @@ class Startup:
             lambda: status.lowest_version,
             actor.log,
             lowest_release=lambda: status.lowest_release,
+            older_peers=status.peers.older_than,
             attributes=self.publisher.attributes,
         )
+        self._read_replica = config.read_replica
+        self._refusal_log = WaitLog(actor.log.write, "this member is refused as a read replica")
 
     def listen_if_protected(self) -> None:
         """Start to accept connections, unless authentication has yet to be enabled."""
@@ -69,6 +74,8 @@ class Startup:
         """Return what keeps the gateway from being ready, and the last error."""
         if self._root.awaited and self._backend.local.proposals.open:
             return self._root.awaited, self._root.error
+        if self.publisher.refusal:
+            return "the cluster to accept a read replica", self.publisher.refusal
         return "this member's first entries to be committed and applied", self.publisher.error
 
     def session_opened(self) -> None:
@@ -79,14 +86,24 @@ class Startup:
     def publish(self) -> None:
         """Publish the member's name and client URLs, or check whether gateway 0 has done so.
 
-        Root is created first, if that is due. Does nothing once they are published.
+        Root is created first, if that is due. Once they are published, only a read replica that
+        has become an ordinary learner has anything to do.
         """
         is_first = self._resources.slot == 0
         if self._root.awaited:
             self._root.poll(env.monotonic(), proposes=is_first)
             self.listen_if_protected()
-        if not self._root.awaited:
-            self.publisher.start(publish=is_first)
+        if self._root.awaited:
+            return
+        publisher = self.publisher
+        if not publisher.done:
+            publisher.start(publish=is_first)
+        elif is_first and self._read_replica and self._resources.status.is_ordinary_learner:
+            publisher.restore_replica()
+        else:
+            return
+        if publisher.refusal:
+            self._refusal_log.note(env.monotonic(), publisher.refusal)
 
     def update_cluster_version(self, now: float) -> None:
         """Propose a new cluster version if one is due and this gateway is responsible for it."""
@@ -111,6 +128,11 @@ class Startup:
         self.health.changed()
         resources.listeners.release()
         if resources.slot == 0:
+            if self._read_replica and not status.is_learner:
+                log.warning(
+                    "--read-replica has no effect, because this member is a voter; drop the flag, "
+                    "or remove the member and add it again with --learner"
+                )
             log.info(
                 "published local member to cluster through raft",
                 **{

@@ -177,7 +177,7 @@ class Timers:
 
     def _measure_database(self, now: float) -> None:
         status, backend = self._resources.status, self._components.backend
-        # A learner refreshes on every tick, in case the applier's message is lost.
+        # An ordinary learner refreshes on every tick, in case the applier's message is lost.
         if now >= self._next_sizes or len(backend.scans) or status.is_ordinary_learner:
             self._next_sizes = now + SIZES_SECONDS
             self._components.request_times.count()

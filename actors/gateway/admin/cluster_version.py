@@ -11,12 +11,13 @@ the version once all members have reported.
 
 trouped also numbers its own releases (kv.version.RELEASE), independently of the etcd version. Once
 every member has reported, the leader records the lowest release that any member runs. This *common
-release* determines which trouped features the cluster may use.
+release* determines which trouped features the cluster may use. A member that is too old for read
+replicas lowers it at once, even while others have not reported, because that ends the replicas.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -24,7 +25,7 @@ from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.kv.batch import Op
 from trouped.kv.errors import Status
-from trouped.kv.version import RELEASE, VERSION, next_cluster_version, packed
+from trouped.kv.version import RELEASE, REPLICA_RELEASE, VERSION, next_cluster_version, packed
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
@@ -46,14 +47,16 @@ class ClusterVersion:
         log: Logger,
         *,
         lowest_release: Callable[[], int],
+        older_peers: Callable[[int], Mapping[int, int]],
         attributes: Callable[[int], bytes],
     ) -> None:
         """Take the callbacks that supply the members' versions.
 
         `lowest()` and `lowest_release()` return the lowest version and release among the members,
         as published in TransportState. `attributes(release)` encodes this member's name and client
-        URLs together with the release to record.
+        URLs together with the release to record. `older_peers` is PeerStatus.older_than.
         """
+        self._older_peers = older_peers
         self._lowest_release = lowest_release
         self._attributes = attributes
         self._proposals = proposals
@@ -90,6 +93,8 @@ class ClusterVersion:
             return
         wanted = next_cluster_version(decided, lowest, target)
         lowest_release = RELEASE + 1 if alone else self._lowest_release()
+        if older := self._older_peers(REPLICA_RELEASE):
+            lowest_release = min(lowest_release or release + 1, 1 + min(older.values()))
         if wanted is not None:
             self._propose(decided, wanted)
         elif lowest_release and lowest_release != release + 1:

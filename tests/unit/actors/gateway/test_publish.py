@@ -28,6 +28,7 @@ class Database:
         self.version: str | None = CLUSTER_VERSION
         self.alone = False
         self.agreed_release = 0
+        self.is_learner = self.is_replica = False
 
     @contextmanager
     def view(self) -> Iterator[Database]:
@@ -36,7 +37,7 @@ class Database:
     def members(self) -> list[Member]:
         urls = URLS if self.name else ()
         others = [] if self.alone else [Member(3, "other", (), ())]
-        return [*others, Member(MEMBER_ID, self.name, (), urls)]
+        return [*others, Member(MEMBER_ID, self.name, (), urls, self.is_learner, self.is_replica)]
 
     def cluster_version(self) -> str | None:
         return self.version
@@ -48,8 +49,9 @@ class Database:
 class Harness:
     """A Publisher with fake collaborators."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, read_replica: bool = False) -> None:
         self.database = Database()
+        self.older_peers: dict[int, int] = {}
         self.sent: list[Any] = []
         self.proposals = make_proposals(
             1, self._send, lambda answer, r, b: answer.answered(r, b), timeout=7.0
@@ -66,6 +68,8 @@ class Harness:
             client_urls=URLS,
             ready=self._ready,
             lowest_release=lambda: self.lowest_release,
+            older_peers=lambda _: self.older_peers,
+            read_replica=read_replica,
             clock=lambda: self.now,
         )
 
@@ -210,3 +214,50 @@ def test_readiness_waits_a_while_for_the_leader_to_record_the_release(
     harness.publisher.start(publish=True)
 
     assert harness.publisher.done
+
+
+def proposed(harness: Harness) -> list[Any]:
+    """Return the fields after the client URLs, for each request that has been proposed."""
+    harness.proposals.flush(0.0)
+    return [msgpack.unpackb(request)[3:] for batch in harness.sent for request in batch.requests]
+
+
+@pytest.mark.parametrize(
+    ("has_flag", "is_learner", "is_replica", "fields"),
+    [
+        pytest.param(True, True, False, [[RELEASE, True]], id="added to a learner"),
+        pytest.param(False, True, True, [[]], id="dropped from a replica"),
+        pytest.param(True, True, True, [], id="kept on a replica"),
+        pytest.param(True, False, False, [], id="added to a voter"),
+    ],
+)
+def test_a_restarted_learner_publishes_whether_it_has_the_replica_flag(
+    fields: list[Any], *, has_flag: bool, is_learner: bool, is_replica: bool
+) -> None:
+    harness = Harness(read_replica=has_flag)
+    database = harness.database
+    database.name, database.agreed_release = "m1", RELEASE
+    database.is_learner, database.is_replica = is_learner, is_replica
+
+    harness.publisher.start(publish=True)
+
+    assert proposed(harness) == fields
+    assert harness.publisher.is_known() == harness.publisher.done == (not fields)
+
+
+@pytest.mark.parametrize(
+    ("recorded", "older_peers", "reason"),
+    [(RELEASE, {3: 6}, "upgrade other"), (6, {}, "members that are down")],
+)
+def test_a_replica_proposes_nothing_while_a_member_may_be_too_old(
+    recorded: int, older_peers: dict[int, int], reason: str
+) -> None:
+    harness = Harness(read_replica=True)
+    harness.database.is_learner = True
+    harness.database.agreed_release, harness.older_peers = recorded, older_peers
+
+    harness.publisher.start(publish=True)
+
+    assert reason in harness.publisher.refusal
+    assert proposed(harness) == []
+    assert not harness.publisher.done

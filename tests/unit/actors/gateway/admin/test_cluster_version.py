@@ -36,12 +36,14 @@ class Harness:
         self.proposals.open = True
         self.known_release = 1
         self.lowest_release = 0
+        self.older_peers: dict[int, int] = {}
         self.monitor = ClusterVersion(
             self.proposals,
             self,  # type: ignore[arg-type]
             lambda: self.lowest,
             self,  # type: ignore[arg-type]
             lowest_release=lambda: self.lowest_release,
+            older_peers=lambda _: self.older_peers,
             attributes=lambda release: b"release %d" % release,
         )
 
@@ -180,3 +182,13 @@ def test_an_older_member_lowers_the_release() -> None:
     harness.decided, harness.lowest, harness.lowest_release = CLUSTER_VERSION, packed(VERSION), 1
 
     assert harness.poll(0.0) == ["release 0"]
+
+
+@pytest.mark.parametrize(("recorded", "proposed"), [(7, ["release 6"]), (6, []), (5, [])])
+def test_a_peer_too_old_for_replicas_lowers_the_release_while_another_is_silent(
+    harness: Harness, recorded: int, proposed: list[str]
+) -> None:
+    harness.decided, harness.known_release, harness.older_peers = CLUSTER_VERSION, recorded, {2: 6}
+    harness.poll(0.0)
+
+    assert harness.poll(SILENCE_SECONDS + POLL_SECONDS) == proposed
