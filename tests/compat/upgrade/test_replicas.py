@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.compat.upgrade.rolling_upgrade_setup import of_release
-from tests.support.member.replicas import add_replica, recorded_replicas
+from tests.support.member.replicas import FLAG, recorded_replicas
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import NOT_SUPPORTED_FOR_LEARNER
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -30,7 +30,8 @@ def hashes_agree(cluster: Cluster) -> bool:
 def test_a_replica_is_refused_until_the_last_member_is_upgraded(released, tmp_path, version):
     with of_release(Cluster(tmp_path, size=1), released(version)) as cluster:
         (voter,) = cluster.members
-        replica = add_replica(cluster, "r1", voter)
+        replica = cluster.add("r1", voter, learner=True)
+        replica.flags.append(FLAG)
         replica.binary = trouped_binary()
         replica.spawn()
         cluster.wait_for(lambda: REFUSAL.format("m1") in replica.log, "the refusal")
@@ -43,10 +44,11 @@ def test_a_replica_is_refused_until_the_last_member_is_upgraded(released, tmp_pa
         cluster.wait_for(lambda: hashes_agree(cluster), "the same state")
 
 
+@pytest.mark.slow
 def test_a_rollback_makes_a_replica_an_ordinary_learner_meanwhile(released, tmp_path, version):
     with Cluster(tmp_path, size=1) as cluster:
         (voter,) = cluster.members
-        replica = add_replica(cluster, "r1", voter).start()
+        replica = cluster.add_replica()
         client = cluster.client(replica)
 
         restart_as(voter, released(version))
@@ -67,7 +69,7 @@ def test_an_older_member_that_joins_later_learns_of_the_replica_once_upgraded(
 ):
     with Cluster(tmp_path, size=1, flags=["--strict-reconfig-check=false"]) as cluster:
         (voter,) = cluster.members
-        replica = add_replica(cluster, "r1", voter).start()
+        replica = cluster.add_replica()
         older = cluster.add("m2", voter)
         older.binary = released(version)
         older.start()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster import Cluster
-from tests.support.member.replicas import FLAG, add_replica, recorded_replicas
+from tests.support.member.replicas import FLAG, recorded_replicas
 from tests.support.member.v2_client import V2Client
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.e2e
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """One voter and one replica, which the tests leave as they found them."""
     with Cluster(tmp_path_factory.mktemp("replica"), size=1, flags=["--enable-v2"]) as cluster:
-        add_replica(cluster, "r1", cluster.members[0]).start()
+        cluster.add_replica()
         yield cluster
 
 
@@ -103,7 +103,7 @@ def test_a_replica_without_waiting_clients_does_not_subscribe_to_commits(cluster
 def test_a_replica_has_the_users_and_tokens_of_the_voters(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1, flags=["--bcrypt-cost=4"]) as cluster:
         (voter,) = cluster.members
-        replica = add_replica(cluster, "r1", voter).start()
+        replica = cluster.add_replica()
         post(replica, "auth/user/add", name="root", password="secret")
         post(replica, "auth/user/grant", user="root", role="root")
         post(replica, "auth/enable")
@@ -118,7 +118,7 @@ def test_a_replica_has_the_users_and_tokens_of_the_voters(tmp_path: Path) -> Non
 def test_a_cut_off_replica_is_not_ready_and_serves_only_serializable_reads(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=1) as cluster:
         (voter,) = cluster.members
-        replica = add_replica(cluster, "r1", voter).start()
+        replica = cluster.add_replica()
         client = cluster.client(replica)
         client.put(b"key", b"value")
 

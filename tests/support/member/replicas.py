@@ -1,20 +1,13 @@
-"""Adds read replicas to a test cluster, and reads which of them a member has recorded."""
+"""Reads which read replicas a member has recorded."""
 
 from __future__ import annotations
 
 from contextlib import closing
 
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.storage.read.reader import Reader
 
 FLAG = "--read-replica"
-
-
-def add_replica(cluster: Cluster, name: str, through: ClusterMember) -> ClusterMember:
-    """Add a learner that has the flag, without starting it."""
-    replica = cluster.add(name, through, learner=True)
-    replica.flags.append(FLAG)
-    return replica
 
 
 def recorded_replicas(member: ClusterMember) -> list[str]:
