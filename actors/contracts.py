@@ -72,7 +72,7 @@ _DECLARED: Final = {
         reads_slots={
             "applier": "applied_index requests no_space space_requests",
             "gateway": "subscribed wait_ns",
-            "transport": "active_peers standing lowest_release trust peers",
+            "transport": "standing lowest_release trust peers",
         },
         reads_files="db dispute",
         writes_files="wal origin* invitation* rolled-back* last-start*",

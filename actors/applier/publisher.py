@@ -74,8 +74,11 @@ class Publisher:
                 self._actor.send(gateway, applied, sum(len(results) for _, _, results in own))
         if facts:
             self._send_lease_facts(index, facts)
-        # The raft node polls the applied index. It needs a message only if it may be waiting.
-        if self.unreported_bytes >= UNREPORTED_BYTES_MAX:
+        # The raft node polls the applied index. It needs a message only if it may be waiting, as
+        # the only voter is on behalf of its learners (raft_node/sole_voter.py).
+        conf_state = machine.conf_state
+        has_waiting_learners = conf_state.learners and len(conf_state.voters) == 1
+        if has_waiting_learners or self.unreported_bytes >= UNREPORTED_BYTES_MAX:
             self._send_applied_to(index)
         self._shared.requests += len(ops)
 

@@ -2,7 +2,8 @@
 
 Every member answers hash requests, and the leader runs the checks. --corrupt-check-time compares
 hashes at the newest revision. The feature gate CompactHashCheck compares them at the last compacted
-revision, or at an earlier one that all members have reached.
+revision, or at an earlier one that all members have reached. Read replicas are left out, because an
+alarm about one would stop all writes. The comparison of state hashes stops a wrong replica.
 
 A check is a generator that is stepped until it finishes. It is dropped if leadership is lost.
 """
@@ -194,7 +195,7 @@ class CorruptionChecks:
         reader = Reader(self._directory)
         with reader.view() as view:
             own = self._member_id()
-            peers = [member.id for member in view.members() if member.id != own]
+            peers = [one.id for one in view.members() if one.id != own and not one.is_replica]
         reader.close()
         return peers
 

@@ -123,7 +123,7 @@ class SpaceManager:
         with reader.view() as view:
             size, used = reader.sizes()
             self._database_bytes = size
-            alarms = view.alarms()
+            alarms, members = view.alarms(), view.members()
             return Facts(
                 used_bytes=max(0, used - EMPTY_BYTES),
                 free_bytes=size - used,
@@ -132,7 +132,10 @@ class SpaceManager:
                 is_corrupt=any(kind == AlarmType.CORRUPT for _, kind in alarms),
                 is_copy=view.migration().is_copy,
                 member_id=self._raft.member_id,
-                members=frozenset(member.id for member in view.members()),
+                is_replica=any(
+                    one.is_replica and one.id == self._raft.member_id for one in members
+                ),
+                members=frozenset(member.id for member in members),
                 no_space=frozenset(member for member, kind in alarms if kind == AlarmType.NOSPACE),
             )
 

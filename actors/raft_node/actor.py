@@ -154,7 +154,7 @@ class RaftNode(Actor):
             fast_forward=config.initial_election_tick_advance,
             heartbeat_interval=self._tick_length,
             election_timeout=self._election_timeout,
-            round_trip=lambda: self._peers.longest_round_trip() + self._disk.sync_ns / 1e9,
+            round_trip=self._vote_seconds,
         )
         self._election_timer = ElectionTimer(
             self._node,
@@ -179,6 +179,10 @@ class RaftNode(Actor):
         self._elections.alone(recovered.stored.conf_state.voters)
         while self._ready.process(env.monotonic()):
             pass
+
+    def _vote_seconds(self) -> float:
+        voters = self._raft.tracker.config.all_voters()
+        return self._peers.longest_round_trip(voters) + self._disk.sync_ns / 1e9
 
     def _build_write_path(self, recovered: Recovered) -> None:
         node, raft, wake_at = self._node, self._raft, self.actor_inbox.wake_at
@@ -404,7 +408,7 @@ class RaftNode(Actor):
         )
         self._mover.tick(now)
         self._receiver.refuses_entries = is_behind and log.applied < log.evicted_index
-        self._elections.raft_ticked(self._transport.active_peers)
+        self._elections.raft_ticked(self._peers.active_since)
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)

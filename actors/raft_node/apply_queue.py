@@ -148,7 +148,8 @@ class ApplyQueue:
             due = self._lazy_until
         else:
             due = self._bulk.due_at(self.sent_index, last, now)
-        if due > now and (self._log.conf_indexes or self._clients.has_subscribers()):
+        is_awaited = self._log.conf_indexes or self._raft.applies_first
+        if due > now and (is_awaited or self._clients.has_subscribers()):
             return now
         return due
 

@@ -3,6 +3,8 @@
 The Raft core lists such followers in `behind`, and sends them no entries itself. They are sent one
 message at a time from here, between the leader's other work, until they reach the end of the Raft
 log. If the entries are gone or damaged, the follower gets a snapshot. So does a new member.
+
+Learners catch up one at a time, so that the leader's work does not grow with their number.
 """
 
 from __future__ import annotations
@@ -64,6 +66,8 @@ class CatchUp:
         for _ in range(STEPS_MAX):
             followers = [(member, raft.tracker.progress[member]) for member in sorted(raft.behind)]
             waiting = [each for each in followers if not each[1].is_paused()]
+            learners = [each for each in waiting if each[1].is_learner]
+            waiting = [each for each in waiting if not each[1].is_learner] + learners[:1]
             if not waiting:
                 return
             if self._due_at > now:

@@ -2,7 +2,7 @@
 
 1. The only voter campaigns at once, because no other member could lead.
 2. A restarted raft node that was the leader a moment ago forces one campaign (see roles.py).
-3. A starting member that reaches peers but sees no leader waits only two ticks before its first
+3. A starting member that reaches voters but sees no leader waits only two ticks before its first
    election. It need not wait for a leader that died long ago (etcd's adjustTicks).
 4. When the leader's process dies, each follower forgets the leader and requests pre-votes after a
    short random pause.
@@ -19,7 +19,7 @@ leader.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from trouped.actors.shared.peer_status import PeerStatus
@@ -136,14 +136,17 @@ class Elections:
                 self._campaign_at = again
         return self._campaign_at
 
-    def raft_ticked(self, active_peers: int) -> None:
-        """After a Raft tick, fast-forward to the first election if there is no leader (rule 3)."""
+    def raft_ticked(self, active_since: Callable[[], Mapping[int, int]]) -> None:
+        """After a Raft tick, fast-forward to the first election if there is no leader (rule 3).
+
+        `active_since` is `PeerStatus.active_since`.
+        """
         raft = self._node.raft
         if not self._fast_forward:
             return
         if raft.lead:
             self._fast_forward = False
-        elif active_peers:
+        elif any(map(active_since().get, raft.tracker.config.all_voters())):
             self._fast_forward = False
             for _ in range(raft.election_timeout - 2 - raft.election_elapsed):
                 self._node.tick_quiesced()

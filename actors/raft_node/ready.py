@@ -104,7 +104,7 @@ class ReadyProcessor:
         in a crash. That member would still count the removed member as a voter, and so could not
         become leader. No peer would be left to tell it that the removal was committed.
         """
-        self._sole_voter.deactivate()
+        self._sole_voter.deactivate(self._node)
         if ready.hard_state is not None and ready.hard_state.commit >= self._log.conf_indexes[0]:
             ready.must_sync = True
 
@@ -122,7 +122,7 @@ class ReadyProcessor:
 
     def _role_changed(self, ready: Ready) -> None:
         if not self._node.is_leader:
-            self._sole_voter.deactivate()
+            self._sole_voter.deactivate(self._node)
         self._leadership.publish_role(ready.entries)
 
     def _answer_reads(self, states: Sequence[ReadState], now: float) -> None:

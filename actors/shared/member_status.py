@@ -156,11 +156,10 @@ class SharedMemberStatus:
     def is_sole_voter(self) -> bool:
         """Whether this member is the only voter, so that reads can skip ReadIndex.
 
-        The raft node sets a value in shared memory while it leads as the only voter, without
-        learners, and the database has applied an entry of the current term. No other member can
-        acknowledge a write then, and this member acknowledges only what it has committed to the
-        database. So the database holds every acknowledged write, and a read transaction opened now
-        is linearizable.
+        The raft node sets a value in shared memory while it leads as the only voter, and the
+        database has applied an entry of the current term. This member acknowledges only what it
+        has committed to the database, and tells learners of no more. So the database holds every
+        acknowledged write, and a read transaction opened now is linearizable.
 
         This property is true only after `verify_sole_voter` has found that the gateway's own
         database connection has caught up too. It stays true while the raft node is down, since no

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
 from trouped.actors.metrics.layout import (
@@ -50,9 +50,10 @@ class PeerStatus:
         """Return how much may be in flight to a peer, or 0 if that is unknown."""
         return sum(one.window_kib for one in self._transport.peers() if one.id == member) << 10
 
-    def longest_round_trip(self) -> float:
-        """Return the longest round-trip time to any peer, in seconds."""
-        return max((peer.round_trip_ns for peer in self._transport.peers()), default=0) / 1e9
+    def longest_round_trip(self, members: Container[int]) -> float:
+        """Return the longest round-trip time to any of `members`, in seconds."""
+        peers = self._transport.peers()
+        return max((peer.round_trip_ns for peer in peers if peer.id in members), default=0) / 1e9
 
 
 class DirectStatus:

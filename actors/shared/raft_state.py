@@ -102,7 +102,7 @@ class RaftState(SharedState):
     )
     """The applied index from which reads may skip ReadIndex, or 0 if they may not.
 
-    The value is set only while this member is the leader and the only member. A database connection
+    The value is set only while this member is the leader and the only voter. A database connection
     that has reached this index then sees every acknowledged write.
     """
 

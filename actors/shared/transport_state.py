@@ -58,8 +58,8 @@ class TransportState(SharedState):
     active_peers = Slot(
         Cell.SHARED + 0,
         ordering=Ordering.NONE,
-        if_stale="The first election starts one tick earlier or later.",
-        why_shared="Polled per Raft tick; a message would need a replay after every restart.",
+        if_stale="The lessor notices a stuck transport one tick earlier or later.",
+        why_shared="Polled per tick; a message would need a replay after every restart.",
     )
     """The number of peers that are responding."""
 

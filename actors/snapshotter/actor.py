@@ -16,6 +16,7 @@ receiver.py lists the steps that a received snapshot goes through before the raf
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any, Final
 
 from trouped.actors.messages import (
@@ -54,7 +55,7 @@ from trouped.actors.snapshotter.peer_messages import (
     encode,
 )
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
-from trouped.actors.snapshotter.sender import SnapshotSender
+from trouped.actors.snapshotter.sender import Priority, SnapshotSender
 from trouped.base.log_limit import LogLimit
 from trouped.environment import env
 from trouped.policy.copies import surplus
@@ -70,6 +71,7 @@ from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.kept_databases import kept, release
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge, replaced
+from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
@@ -159,8 +161,15 @@ class Snapshotter(Actor):
         self.log.info("sending database snapshot", **{"remote-peer-id": f"{message.to:x}"})
         self._checkpoint()  # pages in the SQLite WAL lack their checksums, which are slow to add
         self._memory.use()
-        self._sender.start(snap, env.monotonic())
+        self._sender.start(snap, env.monotonic(), self._priority(message.to))
         self.actor_inbox.wake_at(env.monotonic())
+
+    def _priority(self, receiver: int) -> Priority:
+        with closing(Reader(self._directory)) as reader, reader.view() as view:
+            member = next((one for one in view.members() if one.id == receiver), None)
+        if member is None or not member.is_learner:
+            return Priority.VOTER
+        return Priority.REPLICA if member.is_replica else Priority.LEARNER
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:

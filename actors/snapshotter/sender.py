@@ -15,6 +15,8 @@ millisecond, and returns the time at which the next call is due.
 Invariants:
 
 - At most TRANSFERS_MAX peers are served at a time, each by one transfer.
+- Of the learners, and of the replicas, at most QUEUED_TRANSFERS_MAX are. The others are queued.
+- No peer waits for a snapshot that only peers of a lower `Priority` use. Their transfers fail.
 - At most SOURCES_MAX snapshots are open, and none longer than a peer needs it.
 - The result of every SendSnapshot is reported by exactly one call of the `finished` callback,
   unless a new SendSnapshot for the same peer replaces the request first.
@@ -25,6 +27,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
+from enum import IntEnum
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -53,6 +57,7 @@ from trouped.storage.fs.files import Files
 from trouped.storage.maintenance.snapshot_source import SnapshotSource
 
 TRANSFERS_MAX: Final = 16
+QUEUED_TRANSFERS_MAX: Final = 2
 SOURCES_MAX: Final = 2
 RATE_BYTES_MAX: Final = 512 << 20
 """The limit on the total rate of all snapshot transfers, in bytes per second.
@@ -73,6 +78,14 @@ STALLED_SECONDS_MAX: Final = 600.0
 """A transfer fails if the receiver responds but makes no progress for this long."""
 
 Finished = Callable[[int, int, bool, str], None]
+
+
+class Priority(IntEnum):
+    """How much the cluster needs a receiver."""
+
+    REPLICA = 0
+    LEARNER = 1
+    VOTER = 2
 
 
 @dataclass(slots=True, eq=False)
@@ -162,13 +175,16 @@ class SnapshotSender:
         self._rate = rate
         self._ids = env.random()
         self._sources: list[_Source] = []
-        self._waiting: dict[int, MsgSnap] = {}
+        self._priorities: dict[int, Priority] = {}
+        self._queued: dict[int, MsgSnap] = {}  # for their turn, the oldest first
+        self._waiting: dict[int, MsgSnap] = {}  # for a checked snapshot
         self._transfers: dict[int, _Transfer] = {}
-        self._next_chunk = self._next_source = 0.0
+        self._next_chunk = 0.0
+        self._next_source = dict.fromkeys(Priority, 0.0)
         self.counts = SenderCounts()
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._transfers)
+        return len(self.receivers())
 
     @property
     def is_reading(self) -> bool:
@@ -177,16 +193,31 @@ class SnapshotSender:
 
     def receivers(self) -> list[int]:
         """Return the IDs of the peers that are being sent a snapshot or are waiting for one."""
-        return [*self._waiting, *self._transfers]
+        return [*self._waiting, *self._transfers, *self._queued]
 
-    def start(self, message: MsgSnap, now: float) -> None:
+    def start(self, message: MsgSnap, now: float, priority: Priority = Priority.VOTER) -> None:
         """Start sending `message.to` a snapshot at least as new as the one in the MsgSnap."""
         to = message.to
         self._waiting.pop(to, None)
         # A restarted raft node or a new term may repeat the request. The old transfer is dropped,
         # but the peer keeps the bytes that it has received.
         self._transfers.pop(to, None)
-        if len(self) >= TRANSFERS_MAX:
+        self._queued.pop(to, None)
+        self._priorities[to] = priority
+        if priority is Priority.VOTER:
+            self._admit(message, now)
+        else:
+            self._queued[to] = message
+
+    def _next_in_turn(self) -> int | None:
+        """Return the first queued peer that may be served now."""
+        served = Counter(self._priorities[to] for to in (*self._waiting, *self._transfers))
+        due = (to for to in self._queued if served[self._priorities[to]] < QUEUED_TRANSFERS_MAX)
+        return next(due, None)
+
+    def _admit(self, message: MsgSnap, now: float) -> None:
+        to = message.to
+        if len(self._waiting) + len(self._transfers) >= TRANSFERS_MAX:
             self._finished(to, message.snapshot.metadata.index, False, "too many transfers")
             return
         for source in reversed(self._sources):
@@ -203,7 +234,8 @@ class SnapshotSender:
             return
         if isinstance(body, Done):
             if not body.ok:
-                self._next_source = now + transfer.snapshot.size / REFUSED_RATE_BYTES
+                pause = transfer.snapshot.size / REFUSED_RATE_BYTES
+                self._next_source[self._priorities[sender]] = now + pause
             self._end(transfer, body.ok, body.reason, now)
         elif isinstance(body, Accept):
             self._accepted(transfer, body, now)
@@ -215,6 +247,8 @@ class SnapshotSender:
 
         Returns the time at which to call this method again, or None if there is nothing to do.
         """
+        while (to := self._next_in_turn()) is not None:
+            self._admit(self._queued.pop(to), now)
         self._prepare(now)
         for transfer in list(self._transfers.values()):
             self._run_timers(transfer, now)
@@ -228,6 +262,7 @@ class SnapshotSender:
 
     def cancel(self, reason: str, now: float) -> None:
         """Fail all transfers, including those that have not begun."""
+        self._waiting, self._queued = self._waiting | self._queued, {}
         self._refuse_waiting(reason)
         for transfer in list(self._transfers.values()):
             self._end(transfer, False, reason, now)
@@ -242,7 +277,10 @@ class SnapshotSender:
     def _prepare(self, now: float) -> None:
         """Take a step towards a checked snapshot for the peers that are waiting."""
         if not self._sources or self._sources[-1].checking is None:
-            if not self._waiting or len(self._sources) >= SOURCES_MAX or now < self._next_source:
+            if now < self._source_due():
+                return
+            if len(self._sources) >= SOURCES_MAX:
+                self._preempt(now)
                 return
             snapshot = SnapshotSource(self._directory, self._files)
             self._sources.append(_Source(snapshot, now, self._room_bytes(), snapshot.check()))
@@ -255,6 +293,20 @@ class SnapshotSender:
             self.counts.made += 1
             self.counts.making_seconds.append(now - source.began)
             self._serve_waiting(source.snapshot, now)
+
+    def _source_due(self) -> float:
+        """Return when a snapshot may be opened for the waiting peers; inf if there are none."""
+        return min((self._next_source[self._priorities[to]] for to in self._waiting), default=inf)
+
+    def _preempt(self, now: float) -> None:
+        """Give up the least needed snapshot, if a waiting peer has priority over its receivers."""
+
+        def need(source: _Source) -> int:
+            return max((self._priorities[one.to] for one in self._transfers_of(source)), default=-1)
+
+        source = min(reversed(self._sources), key=need)
+        if need(source) < max(self._priorities[to] for to in self._waiting):
+            self._give_up(source, "another member comes first; the transfer will resume", now)
 
     def _serve_waiting(self, snapshot: SnapshotSource, now: float) -> None:
         waiting, self._waiting = self._waiting, {}
@@ -427,7 +479,9 @@ class SnapshotSender:
         if any(source.checking or source.is_spilling for source in self._sources):
             times.append(now)
         if self._waiting and len(self._sources) < SOURCES_MAX:
-            times.append(max(now, self._next_source))
+            times.append(max(now, self._source_due()))
+        if self._next_in_turn() is not None:
+            times.append(now)
         if any(map(_may_send, self._transfers.values())):
             times.append(self._next_chunk)
         return min(times, default=None)

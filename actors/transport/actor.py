@@ -350,7 +350,8 @@ class Transport(Actor):
 
     def _check_state(self, check: StateCheck, peers: Peers, now: float) -> None:
         reports = {member: link.state_report for member, link in peers.links.items()}
-        check.allow_for(max((link.round_trip_seconds for link in peers.active()), default=0.0))
+        awaited = [link for link in peers.active() if not link.member.is_replica]
+        check.allow_for(max((link.round_trip_seconds for link in awaited), default=0.0))
         peers.state_report = check.exchange(reports, now)
         # Release 0.5 takes any difference in hashes for one in data.
         peers.state_report_release = 0 if check.has_baseline else REHASH_RELEASE
@@ -394,6 +395,7 @@ class Transport(Actor):
                     index=index,
                     members=frozenset(member.id for member in members),
                     voters=frozenset(member.id for member in members if not member.is_learner),
+                    replicas=frozenset(member.id for member in members if member.is_replica),
                     alarms=alarms,
                     rehash=rehash,
                     release=min([release, *(link.release for link in self._peers.active())]),
@@ -401,7 +403,7 @@ class Transport(Actor):
                 )
                 self._state_check.set_cluster(cluster)
             if self._peers is not None:
-                unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
+                unknown_peers = self._accepted_unknown_peers(members, past.removed, index, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
                 self._peers.set_members(
                     members, past.removed, index=index, unknown_peers=unknown_peers
@@ -430,7 +432,7 @@ class Transport(Actor):
         return is_forced and is_first and not self._raft.leader
 
     def _accepted_unknown_peers(
-        self, members: list[PeerMember], removed: Iterable[int], now: float
+        self, members: list[PeerMember], removed: Iterable[int], index: int, now: float
     ) -> list[PeerMember]:
         """Return the members that should get a link although the database does not list them.
 
@@ -438,12 +440,12 @@ class Transport(Actor):
         at once. Otherwise it waits for one election timeout, by which time the database usually
         lists them.
 
-        Raises LostDataError if this member believes that it is the only voter. Unknown peers then
-        mean that it has lost its data.
+        Raises LostDataError if this member believes that it is the only voter, and `members` at
+        the applied `index` are current. Unknown peers then mean that it has lost its data.
         """
         assert self._peers is not None
         found = self._peers.unknown_peers({member.id for member in members} | set(removed))
-        if found and self._raft.sole_voter:
+        if found and 0 < self._raft.sole_voter <= index:
             raise LostDataError(
                 "the cluster has members that are unknown here: this data directory is not the one "
                 "that this member had. Remove it from the cluster and add it again"

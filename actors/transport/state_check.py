@@ -43,6 +43,7 @@ class ClusterFacts:
     index: int = 0
     members: frozenset[int] = frozenset()
     voters: frozenset[int] = frozenset()
+    replicas: frozenset[int] = frozenset()
     alarms: Collection[tuple[int, int]] = ()
     rehash: Rehash = NO_REHASH
     release: int = 0
@@ -139,7 +140,7 @@ class StateCheck:
     def _compare(self, now: float) -> None:
         baseline, cluster = self._baseline, self._cluster
         baseline.adopt(cluster.origin, cluster.rehash)
-        baseline.observe(self._reports, cluster.members)
+        baseline.observe(self._reports, cluster.members - (cluster.replicas - {self._own_id}))
         for member, (samples, is_copy) in self._reports.items():  # this member is the last
             if first := baseline.of(member):
                 counted = [sample for sample in samples if sample.applied_index >= first]
@@ -197,7 +198,9 @@ class StateCheck:
             case Verdict.UNKNOWN:
                 pass  # a restart of the transport must not end a dispute
         for peer in outvoted.keys() - self._named:
-            self._shared.peer_outvoted_index = max(self._shared.peer_outvoted_index, outvoted[peer])
+            if peer not in self._cluster.replicas:  # a replica has never written the backup
+                shared = self._shared
+                shared.peer_outvoted_index = max(shared.peer_outvoted_index, outvoted[peer])
             self._log.error(
                 "a peer's data differs from that of a majority",
                 **{"remote-peer-id": f"{peer:x}"},
@@ -213,7 +216,7 @@ class StateCheck:
 
     def _rehash(self, now: float) -> None:
         cluster = self._cluster
-        unexplained = self._baseline.unexplained() & cluster.members
+        unexplained = self._baseline.unexplained() & (cluster.members - cluster.replicas)
         for peer in unexplained - self._unexplained:
             self._log.warning(
                 "a peer's state hash differs, perhaps only because it was restored separately; "

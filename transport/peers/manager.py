@@ -229,7 +229,8 @@ class Peers:
         self._names = [member.name for member in wanted.values() if member.name]
         wanted.pop(self.settings.member_id, None)
         kept: dict[int, Link] = {}
-        for member in wanted.values():
+        # Replicas come last, because the tables in shared memory hold only the first peers.
+        for member in sorted(wanted.values(), key=lambda one: one.is_replica):
             link = self.links.get(member.id)
             if link is None:
                 link = self._new_link(member)
@@ -647,15 +648,18 @@ class Peers:
         This member has run before (BOOTSTRAPPED) as soon as one peer says so. One report of NEW is
         not conclusive, because that peer may not know yet that this member has run. This member
         therefore counts as NEW only when every peer says so, or when an election timeout has passed
-        since the first report and no peer has reported BOOTSTRAPPED.
+        since the first report and no peer has reported BOOTSTRAPPED. A replica may be far behind or
+        gone, so its report of NEW neither counts nor is awaited.
         """
-        reports = [link.membership_status for link in self.links.values() if link.membership_status]
-        if not reports:
+        links = self.links.values()
+        if any(link.membership_status == MembershipStatus.BOOTSTRAPPED for link in links):
+            self.membership_status = MembershipStatus.BOOTSTRAPPED
+            return
+        reports = [link.membership_status for link in links if not link.member.is_replica]
+        if not any(reports):
             return
         self._status_deadline = self._status_deadline or now + self.settings.timing.election_seconds
-        if MembershipStatus.BOOTSTRAPPED in reports:
-            self.membership_status = MembershipStatus.BOOTSTRAPPED
-        elif len(reports) == len(self.links) or now >= self._status_deadline:
+        if all(reports) or now >= self._status_deadline:
             self.membership_status = MembershipStatus.NEW
 
     @property
@@ -793,13 +797,17 @@ class Peers:
         """The total size of all frames sent, including those to former members."""
         return self._sent_before + sum(link.sent_bytes for link in self.links.values())
 
+    def _versioned_links(self) -> list[Link]:
+        """Return the links whose versions count. A silent replica must not hold the others back."""
+        return [link for link in self.links.values() if link.version or not link.member.is_replica]
+
     def lowest_version(self) -> int:
         """Return the lowest etcd server version that any member reports.
 
         The version is packed into one integer (`pack_version`). The result is 0 while the version
         of any member is unknown.
         """
-        return min([self._version, *(link.version for link in self.links.values())])
+        return min([self._version, *(link.version for link in self._versioned_links())])
 
     def lowest_release(self) -> int:
         """Return 1 + the lowest feature level among all members, or 0 while any level is unknown.
@@ -807,7 +815,7 @@ class Peers:
         The feature level (kv.version.RELEASE) numbers trouped's own releases, independently of the
         etcd version. Adding 1 distinguishes level 0 from an unknown level.
         """
-        links = self.links.values()
+        links = self._versioned_links()
         if not all(link.version for link in links):
             return 0
         return min([RELEASE, *(link.release for link in links)]) + 1

@@ -19,6 +19,7 @@ defragmentation, a snapshot or a backup makes. The rules:
    or at once if the disk is full.
 5. Prune in slices as short as a write, and in longer ones while writes outpace pruning.
 6. Do nothing while a CORRUPT alarm is raised, because the history is evidence.
+7. A read replica neither compacts nor raises the alarm, because its limit is not the cluster's.
 
 The policy reads no clock: the caller passes the time of a `SteadyClock`, in seconds.
 """
@@ -75,6 +76,7 @@ class Facts:
     is_corrupt: bool = False
     is_copy: bool = False
     """Whether the cluster is a live migration's copy, which only its source can compact."""
+    is_replica: bool = False
     member_id: int
     members: frozenset[int]
     no_space: frozenset[int] = frozenset()
@@ -139,12 +141,13 @@ class SpacePolicy:
         volume = facts.volume
         alarm_bytes = volume.database_limit_bytes if volume.is_mostly_own else inf
         has_room = facts.used_bytes < ROOM_SHARE * min(self._quota, alarm_bytes)
+        speaks_for_all = not (facts.is_copy or facts.is_replica)
         # A member that has stopped applying could never clear an alarm, so it must not raise one.
-        may_raise = has_grown and not facts.is_copy and facts.member_id not in facts.no_space
+        may_raise = has_grown and speaks_for_all and facts.member_id not in facts.no_space
         if may_raise and facts.used_bytes >= alarm_bytes and now >= self._raised_at + RETRY_SECONDS:
             actions.raise_alarm, self._raised_at = True, now
         # Revision 1 is the empty store, so no history precedes it.
-        can_compact = target > max(1, facts.compact_revision) and not facts.is_copy
+        can_compact = target > max(1, facts.compact_revision) and speaks_for_all
         if can_compact and not facts.is_pruning and self._is_compaction_due(now, facts):
             actions.compact_to = self._asked = target
             self._asked_at, self._lowest_bytes = now, facts.used_bytes

@@ -66,5 +66,7 @@ def newest_commit(r: Raft) -> int:
 
 
 def commit_for(r: Raft, follower: Progress) -> int:
-    """Return the commit index for a MsgApp. A learner is no part of a quorum."""
-    return r.log.committed if follower.is_learner else newest_commit(r)
+    """Return the highest commit index for a follower. A learner is no part of a quorum."""
+    if not follower.is_learner:
+        return newest_commit(r)
+    return r.log.applied if r.applies_first else r.log.committed

@@ -63,6 +63,7 @@ class Raft:
     """
 
     __slots__ = (
+        "applies_first",
         "behind",
         "check_quorum",
         "deferred",
@@ -125,6 +126,8 @@ class Raft:
         """The driver's test of an entry's data, or None for no early commits (early_commit.py)."""
         self.early_index = 0
         """On a leader, the last entry that voters may commit early."""
+        self.applies_first = False
+        """Set by the driver of a leader, to tell learners only of commits that it has applied."""
         self.election_timeout = config.election_tick
         self.heartbeat_timeout = config.heartbeat_tick
         self.log = RaftLog(stored.snapshot, stored.entries, config.trace, stored.evicted)

@@ -34,6 +34,7 @@ from trouped.raft.messages import (
 from trouped.raft.node import Raft
 from trouped.raft.ready import Ready
 from trouped.raft.replication import (
+    bcast_commit,
     maybe_send_snapshot,
     send_backlog,
     send_catch_up,
@@ -115,6 +116,8 @@ class RawNode:
     def applied_to(self, index: int) -> None:
         """Report that the entries up to `index` are applied, after their configuration changes."""
         applied_to(self.raft, index)
+        if self.raft.applies_first and self.is_leader:
+            bcast_commit(self.raft)
 
     def step(self, message: Message) -> None:
         """Process a message from a peer.

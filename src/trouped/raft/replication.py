@@ -110,8 +110,8 @@ def send_catch_up(r: Raft, to: int, prev_term: int, entries: tuple[Entry, ...]) 
         progress.sent_entries(len(entries), payload_size(entries))
     if prev_index + len(entries) == log.last_index:
         r.behind.remove(to)
-    progress.sent_commit = log.committed
-    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, log.committed))
+    progress.sent_commit = commit = min(log.committed, commit_for(r, progress))
+    r.msgs.append(MsgApp(to, r.id, r.term, prev_term, prev_index, entries, commit))
 
 
 def maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
@@ -148,7 +148,7 @@ def send_heartbeat(r: Raft, to: int) -> None:
     """Send one peer a heartbeat. See `bcast_heartbeat`."""
     progress = r.tracker.progress[to]
     # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
-    commit = min(progress.match, r.log.committed)
+    commit = min(progress.match, r.log.committed, commit_for(r, progress))
     if commit > progress.sent_commit or not r.lazy_replication:
         progress.sent_commit = commit
     r.send(MsgHeartbeat(to, r.id, r.term, commit, r.read_only.newest))

@@ -189,7 +189,7 @@ class RareSteps(Scenario):
 
 
 class LearnerAhead(Scenario):
-    """The only voter's applier lags behind a learner's, so its reads need a ReadIndex."""
+    """The only voter's applier stalls. A learner must not get ahead of the voter's fast reads."""
 
     sizes = (1,)
 

@@ -217,3 +217,10 @@ def test_full_disk_is_defragmented_at_once_and_then_at_intervals() -> None:
     policy, state = SpacePolicy(QUOTA, 60), on_volume(200, 0, free_bytes=20 * MIB)
 
     assert [now for now in range(15) if policy.poll(now, state).defragment] == [0, REST_SECONDS]
+
+
+def test_a_replica_neither_compacts_nor_raises_the_alarm() -> None:
+    policy = SpacePolicy(QUOTA, 0)
+    policy.poll(0, on_volume(250, 50, is_replica=True))
+
+    assert policy.poll(1, on_volume(251, 50, is_replica=True)) == Actions()

@@ -110,3 +110,18 @@ def test_a_member_with_a_different_hash_is_reported(members: ThreeMembers) -> No
     members.check()
 
     assert members.accused == [3]
+
+
+def test_a_wrong_replica_raises_no_alarm(members: ThreeMembers) -> None:
+    for driver in members.drivers.values():
+        driver.store.begin()
+        driver.store.save_member(Member(3, "m3", is_learner=True, is_replica=True))
+        driver.store.commit()
+    members.apply(pb.PutRequest(key=b"k", value=b"right"), to=(1, 2))
+    members.apply(pb.PutRequest(key=b"k", value=b"wrong"), to=(3,))
+    members.apply(compact(2))
+
+    logged = dict(members.check())
+
+    assert logged["successfully checked hash on whole cluster"]["number-of-peers-checked"] == 1
+    assert members.accused == []

@@ -194,11 +194,11 @@ def test_the_loss_of_another_follower_changes_nothing() -> None:
 def test_a_start_beside_others_leaves_two_ticks_to_an_election() -> None:
     node = follower()
     rules = elections(node, forward=True)
-    rules.raft_ticked(0)
+    rules.raft_ticked(lambda: {2: 0, 9: 1})  # member 9 is no voter
     assert node.raft.election_elapsed == 0
-    rules.raft_ticked(1)
+    rules.raft_ticked(lambda: {2: 1})
     assert node.raft.election_elapsed == 8
-    rules.raft_ticked(1)
+    rules.raft_ticked(lambda: {2: 1})
     assert node.raft.election_elapsed == 8
 
 

@@ -22,13 +22,14 @@ def test_each_peer_has_the_time_since_which_it_responds(tmp_path: Path) -> None:
 def test_longest_round_trip_is_that_of_the_farthest_peer(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     peers = PeerStatus(shm)
-    before = peers.longest_round_trip()
+    before = peers.longest_round_trip({7, 8})
 
     for slot, (peer, seconds) in enumerate(((7, 0.02), (8, 0.15), (0, 9.0))):
         set_peer(shm, slot, {PeerMetric.ID: peer, PeerMetric.ROUND_TRIP_NS: int(seconds * 1e9)})
 
     assert before == 0.0
-    assert peers.longest_round_trip() == 0.15
+    assert peers.longest_round_trip({0, 7, 8}) == 0.15
+    assert peers.longest_round_trip({7}) == 0.02
 
 
 def test_unresponsive_peer_has_index_zero(tmp_path: Path) -> None:

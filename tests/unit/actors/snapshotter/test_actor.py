@@ -32,6 +32,8 @@ from trouped.actors.shared.transport_state import PeerStatus, TransportStateWrit
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
 from trouped.actors.snapshotter.peer_messages import Chunk, decode
+from trouped.actors.snapshotter.sender import Priority
+from trouped.kv.cluster import Member
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import open_installed, set_current
 from trouped.storage.fs.claims import DeletedError
@@ -347,3 +349,22 @@ def test_a_deleted_database_is_noticed_when_the_member_stops(sides, tmp_path: Pa
 
     with pytest.raises(DeletedError, match="was deleted"):
         sides[LEADER].actor.on_stop()
+
+
+def test_a_receiver_has_the_priority_of_its_role(
+    sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, priorities = sides[LEADER], []
+    members = Member(2), Member(3, is_learner=True), Member(4, is_learner=True, is_replica=True)
+    leader.database.store.begin()
+    for member in members:
+        leader.database.store.save_member(member)
+    leader.database.store.commit()
+    monkeypatch.setattr(
+        snapshotter_module.SnapshotSender, "start", lambda *call: priorities.append(call[-1])
+    )
+
+    for member in members:
+        leader.actor.send_snapshot(SendSnapshot(member.id, encode_peer(snap_request(member.id))))
+
+    assert priorities == [Priority.VOTER, Priority.LEARNER, Priority.REPLICA]

@@ -11,6 +11,7 @@ from tests.support.actors.shm import make_shm
 from trouped.actors.shared import markers
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.egress import Egress
+from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.transport.state_check import ClusterFacts, StateCheck
 from trouped.etcdpb.rpc_pb2 import CORRUPT, AlarmRequest
 from trouped.kv.apply import apply_alarm
@@ -39,6 +40,7 @@ class Member:
     def start(self) -> None:
         shm = make_shm(self.folder)
         self.applier, self.egress = ApplierStateWriter(shm), Egress(shm, self.folder)
+        self.shared = TransportState(shm)
         self.check = StateCheck(self.id, self.folder, shm, Timing(), self._propose, KeptLog())
 
     def install(self, index: int) -> None:
@@ -236,3 +238,28 @@ def test_the_alarm_waits_for_a_distant_voter_to_decide(tmp_path, round_trip, has
     assert group.run(8, "ab-") == "??+"
     assert bool(group.alarms) == has_alarm
     assert group.run(8, "aba") == "+x+"
+
+
+def with_replica(folder: Path, voters: int, origin=FOUNDED) -> Group:
+    group = Group(folder, voters + 1, origin)
+    group.facts |= {"voters": frozenset(range(voters)), "replicas": frozenset({voters})}
+    return group
+
+
+@pytest.mark.parametrize(("hashes", "trust"), [("ab", "+x"), ("aaab", "+++x")])
+def test_a_wrong_replica_stops_without_an_alarm_or_a_new_backup(tmp_path, hashes, trust) -> None:
+    group = with_replica(tmp_path, len(hashes) - 1)
+    voter = group.members[0]
+
+    assert group.run(8, hashes) == trust
+    assert not group.alarms
+    assert voter.egress.archivable_index >= 8
+    assert voter.shared.peer_outvoted_index == 0
+
+
+def test_the_voters_find_a_baseline_without_an_absent_replica(tmp_path) -> None:
+    group = with_replica(tmp_path, 3, UNKNOWN)
+
+    group.run(8, "aaa-")
+
+    assert all(voter.check.has_baseline for voter in group.members[:3])

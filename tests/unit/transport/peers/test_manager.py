@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -379,3 +380,29 @@ def test_a_peer_that_does_not_answer_is_looked_up_again_though_its_link_is_up(
         asked.clear()
 
         world.run(lambda: "m2.test" in asked)
+
+
+def test_a_new_member_does_not_wait_for_an_absent_replica(tmp_path: Path) -> None:
+    with World(tmp_path, 3, start=[], election_seconds=1000.0) as world:
+        world.members[0] = replace(world.members[0], is_learner=True, is_replica=True)
+        for member_id in (2, 3):
+            world.start(member_id)
+
+        world.run(lambda: world[2].membership_status)
+
+        assert world[2].membership_status == MembershipStatus.NEW
+        assert world[2].lowest_version() == pack_version(VERSION)
+        assert list(world[2].links) == [3, 1], "replicas could crowd voters out of shared memory"
+
+
+def test_a_replica_alone_does_not_admit_a_member_as_new(tmp_path: Path) -> None:
+    with World(tmp_path, 3, start=[]) as world:
+        world.members[0] = replace(world.members[0], is_learner=True, is_replica=True)
+        for member_id in (1, 2):
+            world.start(member_id)
+        world.run(lambda: world[2].links[1].membership_status)
+
+        for later in (10, 20):
+            world[2].tick(time.monotonic() + later)
+
+        assert world[2].membership_status == MembershipStatus.UNKNOWN
