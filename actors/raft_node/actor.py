@@ -409,6 +409,8 @@ class RaftNode(Actor):
         self._mover.tick(now)
         self._receiver.refuses_entries = is_behind and log.applied < log.evicted_index
         self._elections.raft_ticked(self._peers.active_since)
+        if self.context.config.read_replica:
+            self._elections.forget_silent_leader()
         self._leadership.tick(now)
         if not self._node.is_leader and self._clients.signal_due(now):
             self._node.read_index(CONTEXT)

@@ -151,6 +151,17 @@ class Elections:
             for _ in range(raft.election_timeout - 2 - raft.election_elapsed):
                 self._node.tick_quiesced()
 
+    def forget_silent_leader(self) -> None:
+        """On a learner, forget the leader at the moment when a follower would campaign.
+
+        A read replica's clients must notice an outage as a follower's do, so that their calls with
+        `hasleader` end and they move to another member.
+        """
+        raft = self._node.raft
+        is_overdue = raft.election_elapsed >= raft.randomized_election_timeout
+        if raft.is_learner and raft.lead and is_overdue:
+            self._node.forget_leader()
+
     def leave(self, peers: PeerStatus) -> int:
         """Begin a graceful stop. If this member is the leader, start a leadership transfer.
 

@@ -128,6 +128,7 @@ def test_a_cut_off_replica_is_not_ready_and_serves_only_serializable_reads(tmp_p
             assert status_of(replica, "/livez") == 200
             assert client.range(pb.RangeRequest(key=b"key", serializable=True)).count == 1
             assert not fresh().ok
+            cluster.wait_for(lambda: not cluster.status(replica).leader, "it has no leader")
 
         cluster.wait_for(lambda: status_of(replica, "/readyz") == 200, "it is ready again")
 
