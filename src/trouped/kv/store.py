@@ -136,7 +136,7 @@ class Session:
     mark: int = 0
     highest: int = 0
     closed: bool = False
-    secret: str = ""
+    secret: str = field(default="", compare=False, repr=False)
 
 
 @frozen
