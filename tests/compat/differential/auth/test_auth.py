@@ -29,6 +29,10 @@ def is_excused(way: str, step: Step, answer: str, expected: str) -> bool:
     """Whether a way in is known to answer differently."""
     if way in ("json", "websocket"):
         return step.method == "KV/RangeStream"  # it has no JSON route
+    if way == "replica":  # the recorded member was alone, and so the leader
+        if step.method == "Maintenance/MoveLeader":
+            return answer.endswith("not leader") and expected.endswith("bad leader transferee")
+        return step.method == "Cluster/MemberList" and answer == f"{expected} members {{ }}"
     # A copy refuses an anonymous request before the source could find its password too long.
     return way == "copy" and USER_EMPTY.text in answer and "bcrypt: password length" in expected
 
