@@ -33,7 +33,7 @@ from benchmarks.sites.network import VOTERS, Sites, enter_own_network
 from tests.support.cgroups import NewCgroup
 
 REPLICAS: Final = 2
-SERVICES_PER_CORE: Final = (30_000, 130_000)
+SERVICES_PER_CORE: Final = (35_000, 130_000)
 """The bounds of the search, for each member's share."""
 GROUP_SERVICES: Final = 50
 FLEET_SECONDS: Final = 10
@@ -83,9 +83,11 @@ def sustains(server: Server, given: argparse.Namespace, replicas: int, services:
                 group.limit_cpu(given.share)
 
         run = fleet.serve(cluster, services, FLEET_SECONDS, once_registered=limit)
-    events = FLEET_SECONDS // 5 * services + 2 * FLEET_SECONDS * GROUP_SERVICES
+    # The p99 covers only the events that have arrived. Those of the last moments need not have.
+    due_seconds = FLEET_SECONDS - EVENT_P99_MS_MAX // 1000
+    events = FLEET_SECONDS // 5 * services + 2 * due_seconds * GROUP_SERVICES
     print(
-        f"{replicas} replicas, {services} services: {run['count']} of {events} events,",
+        f"{replicas} replicas, {services} services: {run['count']} events ({events} due),",
         f"p99 {run['p99_ms']:.0f} ms, {run['failures']} failures,",
         f"{run['cpu_percent']:.1f} % of a core in all",
         flush=True,
@@ -199,8 +201,8 @@ def main() -> int:
     options = bench.parser(__doc__)
     add = options.add_argument
     add("figures", nargs="*", metavar="FIGURE", help="measure these; write no file")
-    add("--share", type=bench.positive(float), default=0.05, help="of a core, for fleet (0.05)")
-    add("--steps", type=bench.positive(int), default=5, help="of the search, for fleet (5)")
+    add("--share", type=bench.positive(float), default=0.08, help="of a core, for fleet (0.08)")
+    add("--steps", type=bench.positive(int), default=4, help="of the search, for fleet (4)")
     add("--seconds", type=bench.positive(float), default=16.0, help="with replicas (16; cpu: half)")
     given = options.parse_intermixed_args()
     if unknown := set(given.figures) - set(FIGURES):
