@@ -142,26 +142,3 @@ def test_shared_replicas_do_not_hide_two_quorums() -> None:
     one, other, *_ = Cluster(figures.overview()["members"]).members
 
     assert "two quorums" in contradiction(one, other)
-
-
-def test_replica_that_is_cut_off_is_isolated_although_it_names_a_leader(five: Figures) -> None:
-    five.silence("r1", "m1")
-    five.silence("m1", "r1")
-    history = {"unanswered_seconds": 9, "restarts": 0, "exit_code": 0, "exit_reason": ""}
-    five.vitals("r1")["links"]["m1"]["history"] = history
-
-    assert five.findings() == ["critical member-isolated r1"]
-    assert "r1 hears no leader, although m1 leads" in five.report()["verdict"]["text"]
-
-    five.vitals("r1")["raft_heard"] = ["m1"]
-    assert five.findings() == ["warning link-down r1"]
-
-
-def test_leader_that_only_replicas_name_is_none(five: Figures) -> None:
-    five.kill("m1")
-    five.kill("m2")
-    five.lose_leader(9, "m3")
-
-    overview = five.overview()
-
-    assert (overview["leader"], Cluster(overview["members"]).can_commit) == ("", False)

@@ -28,20 +28,13 @@ def merge(answers: Sequence[MemberAnswer]) -> dict[str, Any]:
     """Combine the members' figures. A member without figures has a `problem` instead.
 
     A leader that is cut off may not know yet that it was replaced, so only members in the highest
-    term count. Their leader is ignored if it reports itself that it does not lead. A read
-    replica that is cut off may name a former leader, so it counts only if no other member answers.
+    term count. Their leader is ignored if it reports itself that it does not lead.
     """
     raft = {one.id: one.found["raft"] for one in answers if one.found}
     term = max((status["term"] for status in raft.values()), default=0)
-    replicas = {
-        one.id
-        for one in answers
-        if one.found and one.id in one.found.get("vitals", {}).get("replicas", ())
-    }
-    witnesses = [status for member, status in raft.items() if member not in replicas]
     named = (
         status["leader"]
-        for status in witnesses or raft.values()
+        for status in raft.values()
         if status["term"] == term and status["role"] in ("leader", "follower") and status["leader"]
     )
     leader = next((one for one in named if one not in raft or raft[one]["role"] == "leader"), "")

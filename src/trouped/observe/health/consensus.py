@@ -133,14 +133,9 @@ def _why_undecided(cluster: Cluster, failed: dict[str, str]) -> tuple[str, str]:
 
 
 def _is_cut_off(member: Member, leader: Member) -> bool:
-    """A starting member is judged by its pings, as it may hear a leader that it cannot answer.
-
-    So is a read replica that does not hear the leader, because no campaign makes it forget one.
-    """
+    """A starting member is judged by its pings, as it may hear a leader that it cannot answer."""
     link = member.links.get(leader.id)
-    is_deaf = member.is_replica and leader.id not in member.vitals.get("raft_heard", ())
-    is_pinged = member.is_starting or (is_deaf and member.raft["leader"])
-    if is_pinged and link and (history := link.get("history")):
+    if member.is_starting and link and (history := link.get("history")):
         return history["unanswered_seconds"] >= CONNECTING_SECONDS and link["state"] != "active"
     is_loading = member.is_starting and not (link and link.get("error"))
     return _has_waited(member) and not is_loading
@@ -156,8 +151,6 @@ def _left_behind(cluster: Cluster, member: Member) -> Iterator[Finding]:
     if _is_cut_off(member, leader):
         waited = seconds(member.vitals.get("leaderless_seconds", 0))
         state = "cannot become ready" if member.is_starting else f"has known no leader for {waited}"
-        if member.raft["leader"] and not member.is_starting:
-            state = "hears no leader"
         yield Finding(
             Kind.MEMBER_ISOLATED,
             Severity.CRITICAL,

@@ -160,7 +160,7 @@ class Cluster:
         """The members whose figures tell about elections. A replica may just be cut off."""
         self.quorum = len(self.voters) // 2 + 1
         self.leader_name = next((one.name for one in self.members if one.is_leader), "")
-        self.can_commit = any(one.can_commit for one in self.members if not one.is_replica)
+        self.can_commit = any(member.can_commit for member in self.members)
         elections = [one.vitals.get("elections", {}).get("count") for one in self.electorate]
         self.had_election = any(elections) or not self.leader_name
 
