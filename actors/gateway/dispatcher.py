@@ -143,6 +143,7 @@ class LocalDispatcher:
             reader,
             self.propose,
             member_id=status.member_id,
+            is_replica=lambda: status.is_replica,
             room=partial(in_flight_room, actor.context.data_dir / "member", self.proposals),
         )
         self._auth_size = AuthSizeLimit(reader, lambda: resources.memory.capacity)

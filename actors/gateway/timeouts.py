@@ -96,5 +96,6 @@ class Timeouts:
         since = self._status.peers.active_since()
         if self._leader != self._status.member_id:
             return 0 < since.get(self._leader, 0) <= start * 1e9
-        held = 1 + sum(0 < began <= start * 1e9 for began in since.values())
-        return held > (len(since) + 1) // 2
+        voters = since.keys() - self._status.learners
+        held = 1 + sum(0 < since[voter] <= start * 1e9 for voter in voters)
+        return held > (len(voters) + 1) // 2

@@ -14,6 +14,7 @@ The rules follow etcd's quotaAlarmer:
 5. A request that adds no data is never refused.
 6. Unlike in etcd, a large write is not proposed while an alarm is raised. It would be refused when
    applied, but only after taking space in every member's Raft log.
+7. A read replica only refuses the write, because its quota is not the cluster's.
 
 The same estimate bounds the writes in flight on a volume with little space. A write beyond that
 bound is refused with `too many requests`, and raises no alarm.
@@ -60,6 +61,7 @@ class SpaceQuota:
         propose: Callable[[int, bytes, Answer], None],
         *,
         member_id: int,
+        is_replica: Callable[[], bool],
         room: Callable[[], int],
     ) -> None:
         """`limit` is in bytes, and negative for no quota. `propose` is used to raise the alarm.
@@ -71,6 +73,7 @@ class SpaceQuota:
         self._reader = reader
         self._propose = propose
         self._member_id = member_id
+        self._is_replica = is_replica
         self._free_estimate = -1
         self._waiting: list[Waiter] = []
         self._raising = False
@@ -116,7 +119,7 @@ class SpaceQuota:
 
     def _refuse(self, answer: Waiter) -> None:
         is_raised = not self._raising and self._member_id in self._alarmed_members()
-        if is_raised or len(self._waiting) >= WAITING_MAX:
+        if is_raised or self._is_replica() or len(self._waiting) >= WAITING_MAX:
             answer.fail(NO_SPACE)
             return
         self._waiting.append(answer)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar
 
+import pytest
+
 from tests.sim.client import Client
 from tests.sim.cluster import Cluster
 from tests.sim.faults import links, machines, membership
@@ -14,6 +16,7 @@ from tests.sim.scenarios.early_commits import interrupt_link, power_cycle
 from tests.sim.scenarios.general import Scenario, under_load, workloads
 from tests.sim.workloads.keys import Keys
 from trouped.kv.version import RELEASE
+from trouped.net.client.errors import CallError
 
 
 class _Scripted(Scenario):
@@ -132,7 +135,7 @@ class UselessReplicas(_Scripted):
 
 
 class SmallReplica(_Scripted):
-    """A replica outgrows its own quota, which is no reason to compact the cluster's history."""
+    """A replica outgrows its own quota, which is no reason for a compaction or an alarm."""
 
     sizes = (1, 3)
 
@@ -149,6 +152,8 @@ class SmallReplica(_Scripted):
             await at_voter.call("KV/Put", key=b"k", value=bytes(30_000))
         await asyncio.sleep(5.0)
         await at_voter.call("KV/Range", key=b"k", revision=first.header.revision)
+        with pytest.raises(CallError, match="space exceeded"):
+            await Client(cluster, "client", member=replica).call("KV/Put", key=b"k")
         assert not cluster.history.alarms
         del replica.flags["quota-backend-bytes"]
         replica.stop()

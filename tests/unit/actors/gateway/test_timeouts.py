@@ -32,8 +32,8 @@ class Member:
         self.leads(OTHER)
         self.link(0, OTHER, 0.1)
         self.link(1, THIRD, 0.1)
-        status = SharedMemberStatus(self.shm, -1)
-        self.timeouts = Timeouts(status, ELECTION)
+        self.status = SharedMemberStatus(self.shm, -1)
+        self.timeouts = Timeouts(self.status, ELECTION)
 
     def _raft(self, field: Slot | int, value: int) -> None:
         self.shm.set("raft-node", cell_of(field), value)
@@ -103,6 +103,16 @@ def test_a_leader_without_links_to_a_quorum_reports_connection_lost(member: Memb
 
     assert one_left == TIMEOUT
     assert none_left == TIMEOUT_DUE_TO_CONNECTION_LOST
+
+
+def test_absent_replicas_are_no_lost_connection(member: Member) -> None:
+    member.leads(OWN)
+    member.timeouts.check_leader(1.0)
+    member.status.learners = (10, 11, 12)
+    for slot, replica in enumerate(member.status.learners, 2):
+        member.link(slot, replica, 0.0)
+
+    assert member.timeouts.of_proposal(100.0) == TIMEOUT
 
 
 def test_without_a_leader_it_is_a_plain_time_out(member: Member) -> None:

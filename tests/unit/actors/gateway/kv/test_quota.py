@@ -50,7 +50,14 @@ class Database:
         self.proposed: list[tuple[int, bytes, Any]] = []
         self.room = 1 << 40
         reader: Any = self
-        self.quota = SpaceQuota(limit, reader, self._propose, member_id=OWN, room=lambda: self.room)
+        self.quota = SpaceQuota(
+            limit,
+            reader,
+            self._propose,
+            member_id=OWN,
+            is_replica=lambda: False,
+            room=lambda: self.room,
+        )
         self.quota.seen(self.used)
 
     def _propose(self, op: int, request: bytes, answer: Any) -> None:
