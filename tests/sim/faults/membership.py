@@ -10,7 +10,9 @@ from tests.sim.member import Member
 
 async def replace(member: Member) -> None:
     """Give a member an empty disk."""
-    if member.cluster.plan.manages_members or member.is_replica:
+    plan = member.cluster.plan
+    # With users, a replica can return by itself only over TLS.
+    if plan.manages_members or (member.is_replica and not plan.has_users):
         member.wipe()
         member.start()
     else:
