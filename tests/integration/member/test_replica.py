@@ -6,18 +6,21 @@ import base64
 import http.client
 import json
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster import Cluster
 from tests.support.member.replicas import FLAG, recorded_replicas
 from tests.support.member.v2_client import V2Client
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.kv.errors import NOT_SUPPORTED_FOR_LEARNER
+from trouped.faults import injector
+from trouped.kv.errors import AUTH_OLD_REVISION, NOT_SUPPORTED_FOR_LEARNER, PERMISSION_DENIED
 from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -43,6 +46,15 @@ def post(member: ClusterMember, path: str, token: str = "", **fields: object) ->
         body = json.dumps(fields, default=lambda data: base64.b64encode(data).decode())
         link.request("POST", f"/v3/{path}", body, {"Authorization": token} if token else {})
         return json.loads(link.getresponse().readline())
+
+
+@contextmanager
+def lagging(cluster: Cluster, replica: ClusterMember) -> Iterator[None]:
+    """Keep a replica from applying entries, while it still hears the leader."""
+    injector.inject(replica.view, "suspend", "applier", **{"for": 600.0})
+    cluster.wait_for(lambda: replica.view.sample("applier").state == "suspended", "it lags")
+    yield
+    injector.inject(replica.view, "resume", "applier")
 
 
 def test_a_replica_serves_writes_and_linearizable_reads(cluster: Cluster) -> None:
@@ -112,6 +124,66 @@ def test_a_replica_has_the_users_and_tokens_of_the_voters(tmp_path: Path) -> Non
             token = post(issuer, "auth/authenticate", name="root", password="secret")["token"]
             assert "header" in post(server, "kv/put", token, key=b"key")
         assert "user name is empty" in post(replica, "kv/range", key=b"key")["message"]
+
+
+def test_a_lagging_replica_refuses_a_jwt_whose_permission_or_user_is_gone(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("k" * 32)
+    jwt = f"--auth-token=jwt,priv-key={tmp_path}/key,sign-method=HS256"
+    flags = [jwt, "--bcrypt-cost=4", "--enable-faults", LONG_REQUEST_TIMEOUT]
+    with Cluster(tmp_path, size=1, flags=flags) as cluster, ThreadPoolExecutor() as pool:
+        (voter,) = cluster.members
+        replica = cluster.add_replica()
+        for name in ("root", "revoked", "deleted"):
+            post(voter, "auth/user/add", name=name, password="secret")
+            post(voter, "auth/role/add", name=name)
+            post(voter, "auth/role/grant", name=name, perm={"permType": "READWRITE", "key": b"key"})
+            post(voter, "auth/user/grant", user=name, role=name)
+        post(voter, "auth/enable")
+
+        def log_in(name: str) -> str:
+            return post(replica, "auth/authenticate", name=name, password="secret")["token"]
+
+        for name, change, fields in (
+            ("revoked", "auth/role/revoke", {"role": "revoked", "key": b"key"}),
+            ("deleted", "auth/user/delete", {"name": "deleted"}),
+        ):
+            root, token = log_in("root"), log_in(name)
+            assert "header" in post(replica, "kv/put", token, key=b"key")
+
+            with lagging(cluster, replica):
+                assert "header" in post(voter, change, root, **fields)
+                paths = ("kv/range", "kv/put")
+                calls = [pool.submit(post, replica, path, token, key=b"key") for path in paths]
+                assert "kvs" in post(replica, "kv/range", token, key=b"key", serializable=True)
+
+            answers = [call.result() for call in calls]
+            answers.append(post(replica, "kv/range", token, key=b"key", serializable=True))
+            assert [one.get("message") for one in answers] == [AUTH_OLD_REVISION.text] * 3
+
+        refused = post(replica, "kv/range", log_in("revoked"), key=b"key")
+        assert refused["message"] == PERMISSION_DENIED.text
+
+
+@pytest.mark.slow
+def test_a_lagging_replica_is_not_ready_and_serves_no_stale_read(tmp_path: Path) -> None:
+    with Cluster(tmp_path, size=1, flags=["--enable-faults"]) as cluster:
+        (voter,) = cluster.members
+        replica = cluster.add_replica()
+        client = cluster.client(replica)
+        client.put(b"key", b"old")
+
+        with lagging(cluster, replica):
+            cluster.client(voter).put(b"key", b"new")
+            during = client.begin(pb.RangeRequest(key=b"key"))
+            assert status_of(replica, "/readyz") == 503
+            assert not during().ok
+            assert cluster.status(replica).leader
+            assert status_of(replica, "/livez") == 200
+            assert client.get(b"key", serializable=True) == b"old"
+            across = client.begin(pb.RangeRequest(key=b"key"))
+
+        assert across().message.kvs[0].value == b"new"
+        cluster.wait_for(lambda: status_of(replica, "/readyz") == 200, "it is ready again")
 
 
 @pytest.mark.slow

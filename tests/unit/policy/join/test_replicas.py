@@ -97,6 +97,32 @@ def test_a_leader_without_the_flag_admits_only_a_replica_that_returns():
         assert change_for(replace(addition, **other), after) is None
 
 
+def test_a_return_needs_the_same_proof_of_identity_as_any_join():
+    def change_for(request, seen, **options):
+        return steps(is_enabled=False).answer(request, seen, 0.0, **options)[1]
+
+    before = state(1, *VOTERS, replica(4), peers={4: DEAD})
+    removal = change_for(RETURNING, before)
+    after = state(1, *VOTERS, past=Past({4: ("u4",)}, (removal.request,)))
+    addition = replace(NEW_REPLICA, consent=Step("add", 99, removal.request))
+
+    for request, seen in ((RETURNING, before), (addition, after)):
+        assert change_for(request, replace(seen, auth_enabled=True, authenticates_peers=True))
+        assert change_for(request, replace(seen, auth_enabled=True)) is None
+        assert change_for(request, seen, owns_name=False) is None
+
+
+@pytest.mark.parametrize(
+    "old", [member(4), member(4, name="", client_urls=()), member(4, is_learner=True)]
+)
+def test_a_leader_without_the_flag_removes_no_other_member_for_a_replica(old):
+    seen = state(1, member(1), member(2), old, peers={4: DEAD})
+
+    report, change = steps(is_enabled=False).answer(RETURNING, seen, 0.0)
+
+    assert (report.obstacle.is_final, change) == (True, None)
+
+
 def report(number, members=VOTERS, **changes):
     fields = {"joiner_id": 99, "sent_at": 9.0, "name": f"m{number}", "member_id": number}
     return JoinReport(**fields, cluster_id=CLUSTER_ID, members=members, **changes)
