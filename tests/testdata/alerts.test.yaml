@@ -77,7 +77,9 @@ tests:
       - {series: 'trouped_is_voter{job="trouped", instance="r1"}', values: _x30 0x30}
       - {series: 'trouped_is_voter{job="trouped", instance="r2"}', values: _x30 0x30}
       - {series: 'up{job="trouped-replica", instance="r3"}', values: 1x9 0x50}
-      - {series: 'trouped_is_read_replica{job="trouped-replica", instance="r3"}', values: 1x9 stale}
+      - {series: 'trouped_is_voter{job="trouped-replica", instance="r3"}', values: 0x9 stale}
+      - {series: 'up{job="trouped-learner", instance="l1"}', values: 1x60}
+      - {series: 'trouped_is_voter{job="trouped-learner", instance="l1"}', values: 0x60}
     alert_rule_test:
       - {alertname: TroupedQuorumLost, eval_time: 29m}
       - alertname: TroupedQuorumLost

@@ -44,7 +44,7 @@ groups:
           summary: Members have vanished from service discovery, so the other alerts cannot see them.
           description: "{{ $value }} targets are left."
 
-      # Read replicas do not count, and a job of nothing but replicas has no quorum to lose. Up to
+      # Learners and read replicas do not count, and a job of only those has no quorum to lose. Up to
       # release 0.7, every target is taken for a voter.
       - alert: TroupedQuorumLost
         expr: >-
@@ -53,7 +53,7 @@ groups:
             trouped_voters or count without (instance, pod) (up{job=~".*trouped.*"})
           ) + 1) / 2
           and count without (instance, pod) (
-            up{job=~".*trouped.*"} unless last_over_time(trouped_is_read_replica[1d]) == 1
+            up{job=~".*trouped.*"} unless last_over_time(trouped_is_voter[1d]) == 0
           )
         for: 3m
         labels: {severity: critical}
