@@ -12,6 +12,7 @@ import sys
 from contextlib import suppress
 
 from trouped.base.image import IN_CONTAINER
+from trouped.cli.platforms import platform_problem
 
 USAGE = """\
 Usage: trouped-python trouped|troupectl [arguments]
@@ -24,8 +25,8 @@ def main() -> None:
     """Run `troupectl` if the first argument names it, and the `trouped` server otherwise."""
     if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit(print(USAGE, end=""))
-    if sys.maxsize < 1 << 32:
-        sys.exit("trouped needs a 64-bit Python: a 32-bit one can read half-written shared memory")
+    if problem := platform_problem():
+        sys.exit(problem)
     del sys.argv[0]
     if os.path.basename(sys.argv[0]) in ("troupectl", "etcdctl"):
         from trouped.cli.troupectl import main as program

@@ -1,7 +1,7 @@
 """The pytest plugin's fixtures, options and hooks, which docs/reference/pytest.md describes.
 
 Expensive modules are imported only when a fixture is used, because every pytest run in the
-environment loads this plugin.
+environment loads this plugin, even on a system where trouped cannot run.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import pytest
 
+from trouped.cli.platforms import platform_problem
 from trouped.pytest_trouped import FaultWarning, old_names
 
 if TYPE_CHECKING:
@@ -165,6 +166,7 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
 
     Every actor that it has started is killed after the test.
     """
+    _check_platform()
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
     started: list[IsolatedActor] = []
@@ -186,6 +188,7 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
 @pytest.fixture
 def member(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Member]:
     """A running member with fault injection enabled."""
+    _check_platform()
     from trouped.pytest_trouped.member import Member
 
     with Member(tmp_path / "member", flags=_flags(request)) as started:
@@ -207,6 +210,7 @@ def member_client(request: pytest.FixtureRequest, member: Member) -> Iterator[Cl
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     """A running cluster with fault injection enabled."""
+    _check_platform()
     from trouped.pytest_trouped.cluster import Cluster
 
     with Cluster(tmp_path / "cluster", _size(request), flags=_flags(request)) as started:
@@ -221,6 +225,7 @@ def _trouped_stores() -> Iterator[Stores]:
 
     Marked tests have their own, so that the other tests keep theirs, and at most four run.
     """
+    _check_platform()
     from trouped.pytest_trouped.shared import Shared
 
     def report(reason: str) -> None:
@@ -274,6 +279,11 @@ def shared_cluster(
     _register_log(request, "logs of the shared cluster", found.log_ends)
     _watch(request, found)
     return found
+
+
+def _check_platform() -> None:
+    if problem := platform_problem():
+        pytest.fail(problem, pytrace=False)
 
 
 def _register_log(request: pytest.FixtureRequest, title: str, log: Callable[[], str]) -> None:
