@@ -1,8 +1,9 @@
 """Reads the configuration file (YAML or JSON) with etcd's keys and etcd's rules.
 
 Each value must have the type of the Go struct field into which etcd decodes it. Durations are
-integer nanoseconds. URL lists, `cors`, `host-whitelist` and `feature-gates` are comma-separated
-strings. `cipher-suites`, `log-outputs`, `allowed-cn` and the discovery endpoints are lists.
+integer nanoseconds, but trouped's own may also be written as in flags, such as `72h`. URL lists,
+`cors`, `host-whitelist` and `feature-gates` are comma-separated strings. `cipher-suites`,
+`log-outputs`, `allowed-cn` and the discovery endpoints are lists.
 
 Unknown keys are ignored, as in etcd, but trouped also logs them. An error message is etcd's text
 followed by the offending line of the file.
@@ -93,6 +94,8 @@ def _convert(flag: Flag, node: Node) -> Value:
     assert isinstance(value, (bool, int, str))
     if flag.kind in (Kind.STRING, Kind.CHOICE, Kind.CHOICES) or not isinstance(value, str):
         return value  # validation reports an invalid choice later
+    if flag.kind is Kind.DURATION:
+        return _duration(flag, value, node.line)
     if not value:
         return default_value(flag)
     try:
@@ -110,6 +113,15 @@ def _convert(flag: Flag, node: Node) -> Value:
         place = "" if named == flag.name else f" (line {node.line}: {flag.name})"
         text = f"unexpected error setting up {named}: {error}{place}\n"
         raise ConfigError.plain(text, 1) from None
+
+
+def _duration(flag: Flag, text: str, line: int) -> int:
+    try:
+        return parse_duration(text)
+    except ValueError:
+        shown = _loggable(f"{flag.file_key}: {quote(text)}")
+        hint = "expected a number and a unit of h, m, s or ms, such as 1h30m"
+        raise ConfigError(f"invalid duration (line {line}: {shown}; {hint})") from None
 
 
 def _line(data: bytes, number: int) -> str:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.base.flag import Flag, Kind
-from trouped.base.settings import SETTINGS
-from trouped.supervisor.config.go_json import Struct
+from trouped.base.settings import OWN_SECTION, SETTINGS
+from trouped.supervisor.config.go_json import STRING_OR_DURATION, Struct
 
 _TYPES: Final = {
     Kind.BOOL: "bool",
@@ -76,12 +76,18 @@ the wrong type.
 """
 
 
+def _type_of(flag: Flag) -> str:
+    if flag.kind is Kind.DURATION and flag.section == OWN_SECTION:
+        return STRING_OR_DURATION
+    return flag.go_type or _TYPES.get(flag.kind, "string")
+
+
 def _file_struct() -> tuple[Struct, dict[str, Flag]]:
     """Return the Go struct that describes the configuration file, and a map from key to flag."""
     flags = {flag.file_key: flag for flag in SETTINGS.values() if flag.file_key}
     keys: dict[str, dict[str, str | Struct]] = {name: {} for name in ("", *_STRUCTS)}
     types = {key: wanted for key, (wanted, _) in _WITHOUT_FLAG.items()}
-    types |= {key: flag.go_type or _TYPES.get(flag.kind, "string") for key, flag in flags.items()}
+    types |= {key: _type_of(flag) for key, flag in flags.items()}
     for key, wanted in types.items():
         parent, _, name = key.rpartition(".")
         keys[parent][name] = wanted

@@ -22,9 +22,10 @@ from `src/trouped/base/settings.py` by `make flags-page`. A flag can be set in t
 - **Environment variable:** `ETCD_` plus the name, as in `ETCD_DATA_DIR`. Setting both a flag and
   its variable is an error.
 - **Configuration file** (`--config-file`, YAML or JSON): the key is the flag's name unless noted
-  below. Durations are integer nanoseconds, and URL lists are comma-separated strings. Quote a
-  string that looks like a number or a boolean: `auto-compaction-retention: "24"`. Unknown keys are
-  logged. When a file is given, all other flags and variables are ignored.
+  below. etcd's durations are integer nanoseconds. Those under *Troupe* may also be written as in
+  flags: `backup-retention: 72h`. URL lists are comma-separated strings. Quote a string that looks
+  like a number or a boolean: `auto-compaction-retention: "24"`. Unknown keys are logged. When a
+  file is given, all other flags and variables are ignored.
 
 Each flag is shown with its default. Those *without effect* are accepted and validated.
 """

@@ -21,6 +21,8 @@ from typing import Any, Final
 from trouped.base.records import frozen
 from trouped.supervisor.config.go_yaml import Node
 
+STRING_OR_DURATION: Final = "string or time.Duration"
+"""Not a Go type: either nanoseconds, or a string that the caller parses."""
 _BOUNDS: Final = {
     "int": (-(1 << 63), (1 << 63) - 1),
     "int64": (-(1 << 63), (1 << 63) - 1),
@@ -129,6 +131,8 @@ def _mismatches(node: Node, wanted: str | Struct) -> Iterator[tuple[str, str, No
     value = node.value
     if isinstance(wanted, Struct):
         yield _kind(node), wanted.name, node
+    elif wanted == STRING_OR_DURATION:
+        yield from _mismatches(node, "string" if isinstance(value, str) else "time.Duration")
     elif wanted in _BOUNDS and not isinstance(value, bool) and isinstance(value, (int, float)):
         low, high = _BOUNDS[wanted]
         if not low <= value <= high or value != int(value):

@@ -26,7 +26,8 @@ Usage:
 
   trouped --config-file PATH
     Start a member from a YAML or JSON file; all other flags and variables are
-    then ignored. Durations in the file are whole nanoseconds.
+    then ignored. Durations in the file are whole nanoseconds, but those under
+    Troupe may also be written as in flags, such as 72h.
 
   trouped demo
     Start a temporary cluster of three members with a light load.

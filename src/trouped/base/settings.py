@@ -35,6 +35,8 @@ _ROTATION = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, 
 _CLIENT, _PEER = "client-transport-security.", "peer-transport-security."
 _DISCOVERY = "discovery-config.client."
 
+OWN_SECTION: Final = "Troupe"
+"""The heading of the flags that etcd does not have."""
 SETTINGS: Final[dict[str, Flag]] = {}
 """The flags that the class below declares, by name."""
 
@@ -361,7 +363,7 @@ class Settings(Generic[U]):
         "false", "Disable fsync, which loses data on power failure.", has_effect=False
     )
 
-    flag = section("Troupe")
+    flag = section(OWN_SECTION)
     run_dir: str = flag(
         "", "Directory for sockets and shared memory (empty: chosen automatically)."
     )

@@ -167,6 +167,27 @@ def test_integer_is_accepted_for_a_string_key(tmp_path: Path) -> None:
     assert more["keys"] == ["auto-compaction-retention", "name"]
 
 
+@pytest.mark.parametrize("value", ["1h30m", "'90m'", "1.5h", "5400000000000", "5.4e12"])
+@pytest.mark.parametrize(
+    "key", ["backup-interval", "backup-retention", "backup-snapshot-interval", "manage-space-keep"]
+)
+def test_own_durations_are_written_as_in_flags_or_in_nanoseconds(tmp_path, key, value) -> None:
+    assert getattr(read(tmp_path, f"{key}: {value}"), SETTINGS[key].field) == 5400
+
+
+@pytest.mark.parametrize("value", ['"3d"', '"72"', '""'])
+def test_a_malformed_own_duration_is_refused(tmp_path: Path, value: str) -> None:
+    assert str(refusal(tmp_path, f"#\nbackup-retention: {value}")) == (
+        f"invalid duration (line 2: backup-retention: {value}; "
+        "expected a number and a unit of h, m, s or ms, such as 1h30m)"
+    )
+
+
+@pytest.mark.parametrize("value", ["true", "[1h]", "0.5"])
+def test_an_own_duration_of_another_type_is_refused(tmp_path: Path, value: str) -> None:
+    assert "of type time.Duration" in str(refusal(tmp_path, f"backup-retention: {value}"))
+
+
 def test_unknown_keys_are_logged_in_one_line(tmp_path: Path) -> None:
     text = "listen_client_urls: a\ncert-file: b\nclient-transport-security: {certFile: c}\nname: m1"
 
