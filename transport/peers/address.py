@@ -15,6 +15,7 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -29,6 +30,8 @@ HOST_LENGTH_MAX: Final = 253
 HOSTS_MAX: Final = 4096
 THREADS_MAX: Final = 8
 """The limit on concurrent DNS lookups. One slow name must not delay the other peers."""
+HOSTS_FILE: Final = Path("/etc/hosts")
+_POD_NAME: Final = re.compile(r"([^.]+\.){3}svc\.")
 _ZONE: Final = re.compile(r"[A-Za-z0-9_.-]{1,15}")
 """The IPv6 zone (network interface) names that libzmq accepts."""
 
@@ -117,10 +120,11 @@ def resolve(host: str) -> tuple[str, ...]:
 
 
 def _qualified(host: str) -> str:
-    """Return this machine's fully qualified name if `host` abbreviates it, and otherwise `host`.
+    """Return this Kubernetes pod's full name if `host` abbreviates it, and otherwise `host`.
 
-    A pod's hosts file has its current address, but not under POD.SERVICE.NAMESPACE.svc. For that
-    name, the cluster's DNS may still give the address of the previous pod.
+    A pod's hosts file has its current address, but only under POD.SERVICE.NAMESPACE.svc.DOMAIN. For
+    the shorter names that its search domains complete, the cluster's DNS may still give the address
+    of the previous pod. On other machines, a prefix of the full name may well name another host.
     """
     own = socket.gethostname()
     if not host.startswith(own.partition(".")[0] + "."):
@@ -129,8 +133,18 @@ def _qualified(host: str) -> str:
         *_, name, address = socket.getaddrinfo(own, None, flags=socket.AI_CANONNAME)[0]
     except socket.gaierror:  # a machine's name need not resolve
         return host
+    pod = _POD_NAME.match(name)
+    is_own = pod is not None and pod[0].startswith(f"{host}.")
     is_loopback = ipaddress.ip_address(address[0]).is_loopback
-    return name if name.startswith(f"{host}.") and not is_loopback else host
+    return name if is_own and not is_loopback and not _is_in_hosts_file(host) else host
+
+
+def _is_in_hosts_file(host: str) -> bool:
+    try:
+        lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
+    except FileNotFoundError:
+        return False
+    return any(host in line.partition("#")[0].split() for line in lines)
 
 
 def local_address(target: str) -> str:

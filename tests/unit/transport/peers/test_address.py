@@ -123,10 +123,35 @@ def test_inherited_unix_socket_is_adopted(tmp_path: Path) -> None:
         assert puller.recv() == b"hello"
 
 
+POD = "m1.db.prod.svc.cluster.local"
+
+
+@pytest.fixture
+def machine(monkeypatch, tmp_path):
+    """Sets the full name, address and hosts file of m1. Every other name resolves to 10.0.0.1."""
+
+    def configure(full: str, own: str, hosts_file: str) -> None:
+        def getaddrinfo(name, *_, **__):
+            canonical, address = (full, own) if name in ("m1", full) else (name, "10.0.0.1")
+            if not address:
+                raise socket.gaierror
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, canonical, (address, 0))]
+
+        monkeypatch.setattr(socket, "gethostname", lambda: "m1")
+        monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+        monkeypatch.setattr(peer_address, "HOSTS_FILE", tmp_path / "hosts")
+        if hosts_file:
+            (tmp_path / "hosts").write_text(hosts_file)
+
+    return configure
+
+
 @pytest.mark.parametrize(
     ("host", "own", "expected"),
     [
         pytest.param("m1.db.prod.svc", "10.0.0.2", "10.0.0.2", id="own name"),
+        pytest.param("m1.db", "10.0.0.2", "10.0.0.2", id="own short name"),
+        pytest.param("m1.db.prod.svc.cluster", "10.0.0.2", "10.0.0.1", id="part of the domain"),
         pytest.param("m2.db.prod.svc", "10.0.0.2", "10.0.0.1", id="peer"),
         pytest.param("m1.db.test.svc", "10.0.0.2", "10.0.0.1", id="another namespace"),
         pytest.param("m1.db.pro", "10.0.0.2", "10.0.0.1", id="part of a label"),
@@ -134,16 +159,23 @@ def test_inherited_unix_socket_is_adopted(tmp_path: Path) -> None:
         pytest.param("m1.db.prod.svc", "", "10.0.0.1", id="not in the hosts file"),
     ],
 )
-def test_a_pod_finds_its_own_address_despite_stale_dns(monkeypatch, host, own, expected) -> None:
-    full = "m1.db.prod.svc.cluster.local"
-
-    def getaddrinfo(name, *_, **__):
-        canonical, address = (full, own) if name in ("m1", full) else (name, "10.0.0.1")
-        if not address:
-            raise socket.gaierror
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, canonical, (address, 0))]
-
-    monkeypatch.setattr(socket, "gethostname", lambda: "m1")
-    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+def test_a_pod_finds_its_own_address_despite_stale_dns(machine, host, own, expected) -> None:
+    machine(POD, own, f"{own} {POD} m1 # not {host}")
 
     assert peer_address.resolve(host) == (expected,)
+
+
+@pytest.mark.parametrize(
+    ("full", "host", "hosts_file"),
+    [
+        ("m1.cluster.example.com", "m1.cluster", "10.0.0.1 m1.cluster"),
+        ("m1.cluster.example.com", "m1.cluster", ""),
+        ("m1.example.com.au", "m1.example.com", ""),
+        ("m1.cluster.svc.example.com", "m1.cluster", ""),
+        (POD, "m1.db", "10.0.0.1\tother M1.db"),
+    ],
+)
+def test_a_prefix_of_the_machines_name_may_be_another_host(machine, full, host, hosts_file) -> None:
+    machine(full, "10.0.0.2", hosts_file)
+
+    assert peer_address.resolve(host) == ("10.0.0.1",)
