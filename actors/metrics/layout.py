@@ -126,6 +126,7 @@ class TransportMetric(IntEnum):
     JOIN_PROMOTED = 10
     JOIN_DELAYED = 11
     JOIN_REFUSED = 12
+    IS_LEARNER = 13  # not a total: whether this member is a learner
     REJECTED = 16  # one slot for each transport.peers.frame.Reason
     PEERS = 32  # PEER_SLOTS times PeerMetric
     ROUND_TRIPS = 256  # Timings by peer, see actors/metrics/peer.py
@@ -149,6 +150,7 @@ class PeerMetric(IntEnum):
     VERSION = 7
     APPLIED_INDEX = 8
     DISCONNECTED = 9  # how often the peer has stopped responding
+    IS_LEARNER = 10  # a read replica is a learner too
 
 
 class DirectMetric(IntEnum):

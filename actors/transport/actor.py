@@ -560,6 +560,8 @@ class Transport(Actor):
             if total != published:
                 self.count(cell, total - published)
         self._published_totals = totals
+        learners = [member.id for member in self._members if member.is_learner]
+        self.metric(TransportMetric.IS_LEARNER, int(peers.settings.member_id in learners))
         links = list(peers.links.values())[:PEER_SLOTS]
         statuses = [
             PeerStatus(
@@ -596,6 +598,7 @@ class Transport(Actor):
             self.metric(first + PeerMetric.DROPPED, link.dropped + direct[DirectMetric.DROPPED])
             self.metric(first + PeerMetric.VERSION, link.version)
             self.metric(first + PeerMetric.APPLIED_INDEX, link.applied_index)
+            self.metric(first + PeerMetric.IS_LEARNER, int(link.member.is_learner))
             if self._published_names.get(slot) != link.member.name:
                 self._publish_name(slot, link.member.name)
             self.metric(first + PeerMetric.ID, link.member.id)

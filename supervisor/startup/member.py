@@ -251,6 +251,7 @@ def write_info(
         "applier": {name: slot.cell for name, slot in APPLIER_SLOTS.items()},
         "direct": _peer_layout("raft-node", RaftMetric.DIRECT, DirectMetric),
         "peers": _peer_layout("transport", TransportMetric.PEERS, PeerMetric),
+        "is_learner": Cell.METRICS + TransportMetric.IS_LEARNER,
         "peer_names": {
             "first": Cell.METRICS + TransportMetric.PEER_NAMES,
             "words": PEER_NAME_SLOTS,

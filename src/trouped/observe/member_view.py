@@ -200,6 +200,11 @@ class MemberView:
         cell = self.info.get("applier", {}).get(slot_name)
         return 0 if cell is None else self.shm.get("applier", cell)
 
+    def is_learner(self) -> bool:
+        """Return whether the member is a learner or a read replica; False if that is unknown."""
+        cell = self.info.get("is_learner")
+        return cell is not None and bool(self.shm.get("transport", cell))
+
     def doing_operations(self, name: str) -> int:
         """Return the kinds of client operation, such as Put, that an actor is executing now.
 

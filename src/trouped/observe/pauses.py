@@ -39,9 +39,9 @@ def _free_gateways(view: MemberView) -> set[str]:
 
 def election_notice(view: MemberView, actor: str) -> str:
     """Return a warning for the user who pauses an actor, or "" if the leader will stay."""
-    links = list(peers.samples(view).values())
+    links = [link for link in peers.samples(view).values() if not link.is_learner]
     active = [link for link in links if link.state == "active"]
-    if not active or not view.raft("leader"):
+    if not active or not view.raft("leader") or view.is_learner():
         return ""
     name, leads = view.info["name"], view.raft("leader") == view.raft("member")
     carries_raft = actor == "raft-node" or (

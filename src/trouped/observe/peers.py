@@ -29,6 +29,7 @@ class PeerSample:
     state: str
     round_trip_ns: int | None
     direct: bool
+    is_learner: bool
     sent_bytes: int
     received_bytes: int
     dropped: int
@@ -47,6 +48,7 @@ def samples(view: MemberView) -> dict[str, PeerSample]:
             state="active" if is_active else "silent",
             round_trip_ns=fields["round_trip_ns"] if is_active else None,
             direct=bool(own.get("outbound") and own.get("inbound")),
+            is_learner=bool(fields.get("is_learner")),  # release 0.7 does not publish it
             sent_bytes=fields["sent_bytes"],
             received_bytes=fields["received_bytes"],
             dropped=fields["dropped"],

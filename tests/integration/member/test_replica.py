@@ -17,10 +17,14 @@ from tests.support.answers import LONG_REQUEST_TIMEOUT
 from tests.support.cluster import Cluster
 from tests.support.member.replicas import FLAG, recorded_replicas
 from tests.support.member.v2_client import V2Client
+from tests.support.supervisor.toys import eventually
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults import injector
 from trouped.kv.errors import AUTH_OLD_REVISION, NOT_SUPPORTED_FOR_LEARNER, PERMISSION_DENIED
+from trouped.observe import peers
+from trouped.observe.member_view import MemberView
+from trouped.observe.pauses import election_notice
 from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -66,6 +70,20 @@ def test_a_replica_serves_writes_and_linearizable_reads(cluster: Cluster) -> Non
 
     assert (found.value, found.version) == (b"second", 2)
     assert replica.range_stream(pb.RangeRequest(key=b"key")).ok
+
+
+def test_no_pause_causes_an_election_beside_a_single_voter(cluster: Cluster) -> None:
+    voter, replica = (member.view for member in cluster.members)
+
+    def states(view: MemberView) -> list[tuple[str, bool]]:
+        return [(peer.state, peer.is_learner) for peer in peers.samples(view).values()]
+
+    eventually(lambda: states(voter) == [("active", True)], "the voter's link")
+    eventually(lambda: states(replica) == [("active", False)], "the replica's link")
+    eventually(replica.is_learner, "the replica's role")
+
+    assert not voter.is_learner()
+    assert election_notice(voter, "raft-node") == election_notice(replica, "raft-node") == ""
 
 
 def test_a_replica_reports_itself_as_a_learner_and_is_ready(cluster: Cluster) -> None:

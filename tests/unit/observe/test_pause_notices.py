@@ -15,8 +15,11 @@ from trouped.transport.local import fault_ledger
 from trouped.transport.shm.table import Cell
 
 DIRECT, RELAYED, SILENT = (
-    SimpleNamespace(name="m2", state=state, direct=direct)
+    SimpleNamespace(name="m2", state=state, direct=direct, is_learner=False)
     for state, direct in (("active", True), ("active", False), ("silent", True))
+)
+LEARNER, SILENT_LEARNER = (
+    SimpleNamespace(state=state, direct=True, is_learner=True) for state in ("active", "silent")
 )
 PAUSE = "a pause of its {} that outlasts the election timeout will cause an election."
 LEADS = "paper is the leader, so " + PAUSE
@@ -46,6 +49,9 @@ def view(tmp_path, monkeypatch):
         ("raft-node", 0xB, [DIRECT, DIRECT], ""),
         ("raft-node", 0xB, [DIRECT, SILENT], NEEDED),
         ("raft-node", 0xB, [DIRECT, DIRECT, SILENT], NEEDED),
+        ("raft-node", 0xA, [LEARNER], ""),
+        ("raft-node", 0xB, [DIRECT, SILENT, LEARNER, LEARNER], NEEDED),
+        ("raft-node", 0xB, [DIRECT, DIRECT, SILENT_LEARNER], ""),
         ("transport", 0xA, [DIRECT, RELAYED], ""),
         ("transport", 0xA, [RELAYED, SILENT], LEADS),
         ("applier", 0xA, [DIRECT, DIRECT], APPLIER),
@@ -57,6 +63,12 @@ def test_an_election_is_announced_only_if_the_pause_causes_one(view, actor, lead
     view.leader, view.links = leader, links
 
     assert election_notice(view, actor) == notice.format(actor)
+
+
+def test_the_leader_never_needs_a_learner(view):
+    view.leader, view.links, view.is_learner = 0xB, [DIRECT], lambda: True
+
+    assert election_notice(view, "raft-node") == ""
 
 
 def test_a_paused_transport_hides_a_member_only_from_its_peers(view):
