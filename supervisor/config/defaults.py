@@ -11,6 +11,7 @@ import socket
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
+from trouped.api.auth.token_factory import key_warning_of
 from trouped.base.flag import DEFAULT
 from trouped.net.go_syntax import HOUR, SECOND, duration_error, parse_duration
 from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_port
@@ -187,6 +188,9 @@ def _warnings(config: Config) -> Entries:
             "etcd might run into issue when multiple members have the same default name"
         )
         found.append((text, {"name": config.name}))
+    if reason := key_warning_of(config.auth_token):
+        text = "the key of --auth-token is short, so tokens may be forged; use a longer key"
+        found.append((text, {"reason": reason}))
     without = sorted(name for name in config.explicit if not FLAGS[name].has_effect)
     defaults = resolve_gates({})
     without += [

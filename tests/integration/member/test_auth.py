@@ -258,22 +258,22 @@ def test_only_jwts_signed_with_the_configured_key_are_accepted(
     users: Users, tmp_path: Path
 ) -> None:
     private, public = _sign_tokens(users, tmp_path)
-    another = rsa.generate_private_key(65537, 2048)
+    key, another = jwt.Key.load(private, "RS256"), rsa.generate_private_key(65537, 2048)
 
     issued = users.player.tokens["#root"]
     claims = jwt.decode(issued, options={"verify_signature": False})
-    assert users.send(jwt.encode(claims, private, "RS256"), GET).startswith("header")
+    assert users.send(jwt.encode(claims, key), GET).startswith("header")
     head, body, signature = issued.split(".")
     forged = {
-        "another key": jwt.encode(claims, _pem(another)[0], "RS256"),
-        "another method": jwt.encode(claims, private, "RS512"),
+        "another key": jwt.encode(claims, jwt.Key.load(another, "RS256")),
+        "another method": jwt.encode(claims, jwt.Key.load(private, "RS512")),
         "none": jwt.encode(claims, None, "none"),
         "none, in capitals": f"{_part({'alg': 'NONE'})}.{_part(claims)}.",
         "the public key as a secret": _signed_by_hand(claims, public),
         "no signature": f"{head}.{body}.",
         "another body": f"{head}.{_part(claims | {'x': 1})}.{signature}",
-        "over": jwt.encode(claims | {"exp": int(time.time()) - 1}, private, "RS256"),
-        "no user": jwt.encode({"exp": claims["exp"], "revision": 1}, private, "RS256"),
+        "over": jwt.encode(claims | {"exp": int(time.time()) - 1}, key),
+        "no user": jwt.encode({"exp": claims["exp"], "revision": 1}, key),
     }
     response = {kind: users.send(token, GET) for kind, token in forged.items()}
     assert response == dict.fromkeys(forged, INVALID)

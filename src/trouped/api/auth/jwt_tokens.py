@@ -23,7 +23,6 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_public_key,
 )
 from cryptography.x509 import load_pem_x509_certificate
-from jwt.algorithms import HMACAlgorithm
 
 from trouped.api.auth.tokens import Source
 from trouped.environment import env
@@ -52,18 +51,6 @@ _KEY_TYPES: Final[dict[str, Any]] = {
 _CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 
 
-class _AnySecretHmac(HMACAlgorithm):
-    """HMAC that takes any bytes as its secret, as etcd's does.
-
-    PyJWT refuses secrets that look like asymmetric keys, which protects verifiers that accept
-    several algorithms with one key. trouped does not need that protection, because it accepts only
-    the configured algorithm.
-    """
-
-    def prepare_key(self, key: str | bytes) -> bytes:
-        return key.encode() if isinstance(key, str) else key
-
-
 class JwtTokens:
     """Signs and verifies JWTs with the keys named in the --auth-token options."""
 
@@ -82,14 +69,22 @@ class JwtTokens:
             )
         except (OSError, ValueError) as error:
             raise ValueError(INVALID_OPTIONS) from error
-        self._signing_key, self._verifying_key = _load_keys(self.method, private, public)
+        signing, verifying = _load_keys(self.method, private, public)
         self._jws = jwt.PyJWS([self.method])
-        if self.method.startswith("HS"):
-            self._jws.unregister_algorithm(self.method)
-            digest = getattr(HMACAlgorithm, "SHA" + self.method[2:])
-            self._jws.register_algorithm(self.method, _AnySecretHmac(digest))
+        self._signing_key = None if signing is None else self._bind(signing)
+        self._verifying_key = self._bind(verifying)
+        algorithm: Any = self._verifying_key.Algorithm
+        self.key_warning: str = algorithm.check_key_length(verifying) or ""
+        """Why the key is too short, or "". As in etcd, a short key works."""
+        # The supervisor logs `key_warning` once. PyJWT would repeat the check for every token.
+        algorithm.check_key_length = lambda key: None
         if self._signing_key is not None:
             self._check_key()
+
+    def _bind(self, key: Any) -> jwt.Key:
+        """Bind a key to sign-method. As in etcd, any bytes are an HMAC secret, even a PEM file."""
+        load = jwt.Key.from_secret if isinstance(key, bytes) else jwt.Key.load
+        return load(key, self.method, jws=self._jws)
 
     def _check_key(self) -> None:
         """Sign and verify a trial token. Raises ValueError if the key does not fit sign-method.
@@ -109,7 +104,7 @@ class JwtTokens:
         The value of a key pair comes from its public key. That of an HMAC secret could narrow down
         guesses, so it is slow to compute, and negative to mark it as confidential.
         """
-        key, salt = self._verifying_key, f"trouped key check {self.method}".encode()
+        key, salt = self._verifying_key.prepared, f"trouped key check {self.method}".encode()
         if isinstance(key, bytes):
             sign, digest = -1, pbkdf2_hmac("sha256", key, salt, SECRET_CHECK_ROUNDS)
         else:

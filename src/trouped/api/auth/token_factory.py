@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from trouped.api.auth.tokens import TTL_SECONDS, SimpleTokens, Tokens
+
+if TYPE_CHECKING:
+    from trouped.api.auth.jwt_tokens import JwtTokens
 
 
 def tokens_of(text: str, ttl: int) -> Tokens:
@@ -21,12 +26,23 @@ def tokens_of(text: str, ttl: int) -> Tokens:
 
 def key_check_of(text: str) -> int:
     """Return `JwtTokens.key_check` for a value of --auth-token, or 0 if it has no usable key."""
+    tokens = _jwt_tokens_of(text)
+    return tokens.key_check() if tokens else 0
+
+
+def key_warning_of(text: str) -> str:
+    """Return `JwtTokens.key_warning` for a value of --auth-token, or "" if it has no usable key."""
+    tokens = _jwt_tokens_of(text)
+    return tokens.key_warning if tokens else ""
+
+
+def _jwt_tokens_of(text: str) -> JwtTokens | None:
     kind, _, options = text.partition(",")
     if kind != "jwt":
-        return 0
+        return None
     from trouped.api.auth.jwt_tokens import JwtTokens
 
     try:
-        return JwtTokens(options).key_check()
+        return JwtTokens(options)
     except ValueError:  # the key has changed since it was validated, which the gateways report
-        return 0
+        return None

@@ -37,12 +37,15 @@ from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_l
 from trouped.environment import env
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
+from trouped.supervisor.config.load import parse
 
 KEYS = {
     "RS256": rsa.generate_private_key(65537, 2048),
     "ES256": ec.generate_private_key(ec.SECP256R1()),
     "EdDSA": ed25519.Ed25519PrivateKey.generate(),
 }
+SECRET = b"s" * 64
+KEY = jwt.Key.from_secret(SECRET, "HS256")
 VIEW: Any = SimpleNamespace(auth=3, applied_index=10, auth_rows=lambda prefix: {})
 
 
@@ -81,24 +84,24 @@ def test_a_jwt_carries_its_user_and_revision(method: str, tmp_path: Path) -> Non
 
 def test_a_forged_or_malformed_jwt_is_rejected(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
-    secret.write_bytes(b"s" * 64)
+    secret.write_bytes(SECRET)
     tokens = JwtTokens(f"sign-method=HS256,priv-key={secret},ttl=10s")
     claims = {"username": "root", "revision": 7, "exp": time.time() + 60}
-    expired = jwt.encode({**claims, "exp": time.time() - 1}, b"s" * 64, "HS256")
+    expired = jwt.encode({**claims, "exp": time.time() - 1}, KEY)
 
-    assert tokens.find(jwt.encode(claims, b"s" * 64, "HS256"), VIEW, 0.0)[:2] == ("root", 7)
+    assert tokens.find(jwt.encode(claims, KEY), VIEW, 0.0)[:2] == ("root", 7)
     for token in (
-        jwt.encode(claims, b"t" * 64, "HS256"),
-        jwt.encode(claims, b"s" * 64, "HS512"),
+        jwt.encode(claims, jwt.Key.from_secret(b"t" * 64, "HS256")),
+        jwt.encode(claims, jwt.Key.from_secret(SECRET, "HS512")),
         jwt.encode(claims, None, "none"),
-        jwt.encode({"username": "root"}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "revision": math.inf}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "revision": math.nan}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "exp": 10**400}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "exp": math.nan}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "exp": "never"}, b"s" * 64, "HS256"),
-        jwt.encode({**claims, "nbf": time.time() + 30}, b"s" * 64, "HS256"),
-        jwt.PyJWS().encode(b"[]", b"s" * 64, "HS256"),
+        jwt.encode({"username": "root"}, KEY),
+        jwt.encode({**claims, "revision": math.inf}, KEY),
+        jwt.encode({**claims, "revision": math.nan}, KEY),
+        jwt.encode({**claims, "exp": 10**400}, KEY),
+        jwt.encode({**claims, "exp": math.nan}, KEY),
+        jwt.encode({**claims, "exp": "never"}, KEY),
+        jwt.encode({**claims, "nbf": time.time() + 30}, KEY),
+        jwt.PyJWS().encode(b"[]", KEY),
         expired,
         urlsafe_b64encode(b"[" * 6000).decode() + ".e30.AAAA",
         "nonsense",
@@ -120,7 +123,6 @@ def test_any_pem_file_is_an_hmac_secret(bits: int, tmp_path: Path) -> None:
         assert tokens.find(token, VIEW, 0.0)[:2] == ("anna", 7)
 
 
-@pytest.mark.filterwarnings("ignore:.*key is 1024 bits")
 def test_every_key_either_works_with_a_method_or_is_refused_at_startup(tmp_path: Path) -> None:
     keys: dict[str, Any] = {
         "rsa2048": KEYS["RS256"],
@@ -153,6 +155,26 @@ def test_every_key_either_works_with_a_method_or_is_refused_at_startup(tmp_path:
         "k256": set(),
         "ed25519": {"EdDSA"},
     }
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("method", "size", "reasons"),
+    [("HS256", 31, ["31 bytes"]), ("HS256", 32, []), ("RS256", 1024, ["1024 bits"])],
+)
+def test_a_short_key_works_and_is_logged_once(tmp_path: Path, method, size, reasons) -> None:
+    key = b"s" * size
+    if method == "RS256":
+        pair = rsa.generate_private_key(65537, size)
+        key = pair.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    (tmp_path / "key").write_bytes(key)
+
+    config = parse([f"--auth-token=jwt,sign-method={method},priv-key={tmp_path}/key"], {})
+    tokens = tokens_of(config.auth_token, 0)
+
+    assert tokens.find(tokens.sign("anna", 7), VIEW, 0.0)[0] == "anna"
+    logged = [fields["reason"] for text, fields in config.warnings if "is short" in text]
+    assert [re.search(r"\d+ (bytes|bits)", reason)[0] for reason in logged] == reasons
 
 
 def test_invalid_options_are_reported(tmp_path: Path) -> None:
@@ -212,9 +234,6 @@ def test_simple_tokens_last_five_minutes_by_default() -> None:
     assert (tokens_of("simple", 0).ttl, tokens_of("", 7).ttl) == (300, 7)
 
 
-SECRET = b"s" * 64
-
-
 @pytest.fixture
 def hmac_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     """An --auth-token that signs with SECRET, on a machine whose clock stands at 1000."""
@@ -227,7 +246,7 @@ def hmac_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 def test_a_jwt_has_etcds_claims(hmac_options: str, ttl: str, expires: int) -> None:
     token = tokens_of(hmac_options + ttl, 7).sign("anna", 3)
 
-    claims = jwt.PyJWS().decode(token, SECRET, ["HS256"])
+    claims = jwt.PyJWS().decode(token, KEY)
     assert claims == b'{"username":"anna","revision":3,"exp":%d}' % expires
 
 
@@ -249,7 +268,7 @@ def test_a_jwt_has_etcds_claims(hmac_options: str, ttl: str, expires: int) -> No
 )
 def test_the_limits_of_each_claim(hmac_options: str, claims: Any, found: Any) -> None:
     tokens = tokens_of(hmac_options, 0)
-    token = jwt.encode({"username": "anna", "revision": 3} | claims, SECRET)
+    token = jwt.encode({"username": "anna", "revision": 3} | claims, KEY)
 
     if found:
         assert tokens.find(token, VIEW, 50.0) == found
@@ -264,7 +283,7 @@ def test_a_provisional_jwt_ends_with_the_provisional_state(hmac_options: str) ->
     provisional = tokens.sign("anna", 3)
 
     assert tokens.find(provisional, VIEW, 0) == tokens.find(lasting, VIEW, 0)
-    assert b'"trouped_provisional":true' in jwt.PyJWS().decode(provisional, SECRET, ["HS256"])
+    assert b'"trouped_provisional":true' in jwt.PyJWS().decode(provisional, KEY)
     tokens.is_provisional = False
     assert refusal(tokens, provisional) == (EtcdError, INVALID_AUTH_TOKEN)
 
@@ -280,7 +299,6 @@ def test_the_public_key_may_come_in_a_certificate(tmp_path: Path) -> None:
     assert JwtTokens(f"sign-method=EdDSA,pub-key={public}").find(token, VIEW, 0)[0] == "anna"
 
 
-@pytest.mark.filterwarnings("ignore:.*key is 1024 bits")
 def test_an_unusable_key_is_explained(tmp_path: Path) -> None:
     short, key = tmp_path / "short", rsa.generate_private_key(65537, 1024)
     short.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
