@@ -28,6 +28,7 @@ from trouped.environment import env
 from trouped.storage.bolt.dump import Export, exporting
 from trouped.storage.bolt.headroom import Headroom
 from trouped.storage.fs.write_behind import begin_writing
+from trouped.warnings_file import record_warnings
 
 NICE: Final = 8
 """The niceness (lowered CPU priority) of the backup process.
@@ -106,4 +107,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    record_warnings()
     main()
