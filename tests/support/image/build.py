@@ -18,7 +18,7 @@ def copy_checkout(folder: Path, source: Path = ROOT) -> None:
     lines = (source / ".dockerignore").read_text().splitlines()
     names = {line[1:].partition("/")[0] for line in lines if line.startswith("!")}
     names |= {path.name for path in source.glob("compose*.yaml")}
-    for name in (*names, "Dockerfile", ".dockerignore", "Makefile", ".gitignore"):
+    for name in (*names, "Dockerfile", ".dockerignore", "Makefile", ".gitignore", ".gitattributes"):
         if (source / name).is_dir():
             shutil.copytree(source / name, folder / name, ignore=ignored, symlinks=True)
         elif (source / name).exists():
