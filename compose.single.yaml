@@ -1,5 +1,5 @@
 # One member, reachable from this machine, with its data in a named volume:
-#   docker compose -f compose.single.yaml up -d --build
+#   docker compose -f compose.single.yaml up -d --build --wait
 name: trouped-single
 
 services:

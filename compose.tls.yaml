@@ -1,6 +1,6 @@
 # The members of compose.yaml, with mTLS for clients:
 #   deploy/certificates.sh certificates m1 m2 m3 localhost 127.0.0.1
-#   docker compose -f compose.tls.yaml up -d --build
+#   docker compose -f compose.tls.yaml up -d --build --wait
 #   etcdctl --endpoints https://localhost:2379 --cacert certificates/ca.crt \
 #     --cert certificates/client.crt --key certificates/client.key put greeting hello
 name: trouped-tls

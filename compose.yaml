@@ -1,5 +1,5 @@
 # Three members on a private network, reachable from this machine, with data in named volumes:
-#   docker compose up -d --build && docker compose exec m1 troupectl tree
+#   docker compose up -d --build --wait && docker compose exec m1 troupectl tree
 # The same with fault injection, a light load, Prometheus and Grafana (or: make demo):
 #   ENABLE_FAULTS=true docker compose --profile demo up --build
 # For a single member, use compose.single.yaml.

@@ -23,9 +23,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.e2e]
 
 @pytest.fixture(scope="module")
 def compose(checkout: Path) -> Iterator[Compose]:
-    """Three members that are healthy."""
-    with Compose(checkout) as running:
-        wait_for(lambda: all(map(running.is_healthy, MEMBERS)), "all members are healthy")
+    """Three members that are healthy as soon as the README's command returns."""
+    with Compose(checkout, services=()) as running:
+        running.run("up", "--detach", "--build", "--wait")
+        assert all(map(running.is_healthy, MEMBERS))
+        running.run("up", "--detach", "--no-recreate", "demo")
         yield running
 
 
