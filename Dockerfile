@@ -2,6 +2,7 @@
 # set here, because a member refuses to start if both a flag and its variable are set.
 # It builds with or without BuildKit, from a package index or a wheelhouse. Only the base image, the
 # Python packages and Debian's etcd-client are downloaded. Debian 13 has etcdctl 3.5; 12 has 3.4.
+# The default image is unprivileged. `--target as-etcd` builds one that can replace etcd's image.
 ARG PYTHON_IMAGE=python:3.11-slim-trixie
 
 # --- build stage: installs trouped and its dependencies -----------------------------------------
@@ -27,11 +28,12 @@ RUN /opt/trouped/bin/pip install --no-cache-dir --no-compile --no-index --no-bui
     && /opt/trouped/bin/pip uninstall --yes pip setuptools \
     && python3 -m compileall -qf --invalidation-mode=checked-hash /opt/trouped/lib \
     && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint \
+    && install -m 755 deploy/entrypoint-as-etcd.sh /opt/trouped/bin/trouped-entrypoint-as-etcd \
     && install -m 755 deploy/health_check.py /opt/trouped/bin/trouped-health-check \
     && install -m 755 deploy/etcdutl.sh /opt/trouped/bin/etcdutl
 
-# --- final image --------------------------------------------------------------------------------
-FROM ${PYTHON_IMAGE}
+# --- what both images contain -------------------------------------------------------------------
+FROM ${PYTHON_IMAGE} AS common
 LABEL org.opencontainers.image.title="trouped" \
       org.opencontainers.image.description="An etcd-compatible key-value store" \
       org.opencontainers.image.licenses="Apache-2.0"
@@ -63,11 +65,23 @@ RUN install -d -m 1777 /var/lib/trouped /run/trouped \
     && ln -s /opt/trouped/bin/etcdutl /usr/local/bin/etcdutl
 ENV PATH=/opt/trouped/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     TROUPED_IN_CONTAINER=true
-USER 65532:65532
-WORKDIR /var/lib/trouped
-VOLUME ["/var/lib/trouped"]
 EXPOSE 2379 2380
 # The supervisor is PID 1: it reaps children, handles signals and stops the actors in order.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["trouped-health-check"]
+
+# --- as-etcd: like etcd's image, it runs as root and declares no volume -------------------------
+FROM common AS as-etcd
+# /usr/tmp is the last temporary directory that a member tries for its sockets. /dev/shm is writable
+# even if the root file system is not.
+RUN ln -s /dev/shm /usr/tmp
+USER 0:0
+WORKDIR /var/lib/etcd
+ENTRYPOINT ["trouped-entrypoint-as-etcd"]
+
+# --- the default image, which must remain the last stage ----------------------------------------
+FROM common
+USER 65532:65532
+WORKDIR /var/lib/trouped
+VOLUME ["/var/lib/trouped"]
 ENTRYPOINT ["trouped-entrypoint"]

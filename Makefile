@@ -31,7 +31,7 @@ sim:            ## CI's seeds of the simulation; or SEEDS=0..500, SEEDS=500.. MI
 mutants:        ## the share of COUNT=300 random mutants that the tests catch; SINCE=main for the changed lines, SEED=1, PATHS='actors storage'
 	$(PYTHON) -m tests.mutation $(PATHS) $(if $(SINCE),--since $(SINCE)) $(if $(JOBS),--jobs $(JOBS)) $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT))
 
-dist:           ## the wheel, source archive, chart and image in dist/, with checksums; BUILDERS= leaves the image out
+dist:           ## the wheel, source archive, chart and images in dist/, with checksums; BUILDERS= leaves the images out
 	$(PYTHON) deploy/dist.py --helm '$(HELM)' --base-image '$(PYTHON_IMAGE)' --builders $(BUILDERS)
 
 lint:           ## what CI checks besides the tests

@@ -1,8 +1,8 @@
 """`make dist`: builds the files of a release into dist/. It publishes nothing.
 
 Everything is built from a fresh copy of the sources, so nothing comes from an earlier build. The
-chart and the image are left out, with the reason, if this machine lacks what builds them. A build
-that fails is an error, and leaves no release in dist/. trouped need not be installed.
+chart and the images are left out, with the reason, if this machine lacks what builds them. A
+build that fails is an error, and leaves no release in dist/. trouped need not be installed.
 """
 
 # ruff: noqa: T201
@@ -31,6 +31,8 @@ NAME: Final = f"trouped-{VERSION}"
 CHECKSUMS: Final = "SHA256SUMS"
 IMAGE: Final = f"docker.io/library/trouped:{VERSION}"
 """The full form of the local name `trouped:VERSION`, which Podman would put under `localhost/`."""
+IMAGE_OPTIONS: Final = {"": (), "-as-etcd": ("--target=as-etcd",)}
+"""The build options of each image, by the suffix of its tag and its file."""
 BUILD_ARGUMENTS: Final = ("EXTRAS", "PIP_NO_INDEX", "WITH_ETCDCTL")
 """The Dockerfile's arguments that are taken from the environment, or from make's command line."""
 ANSWER_SECONDS: Final = 30
@@ -125,17 +127,18 @@ def find_builder(builders: list[str], base: str) -> str:
     raise UnavailableError("\n    ".join(reasons) or "BUILDERS is empty")
 
 
-def build_image(source: Path, output: Path, builder: str, base: str) -> None:
-    """Build the image, and save it for `docker load`. Podman 4.3 cannot load it gzipped."""
-    print(f"Building the image with {builder}; `make dist BUILDERS=` leaves it out", flush=True)
+def build_images(source: Path, output: Path, builder: str, base: str) -> None:
+    """Build the images, and save them for `docker load`. Podman 4.3 cannot load them gzipped."""
+    print(f"Building the images with {builder}; `make dist BUILDERS=` leaves them out", flush=True)
     if WHEELHOUSE.is_dir():
         shutil.copytree(WHEELHOUSE, source / WHEELHOUSE.name)
     values = {name: os.environ[name] for name in BUILD_ARGUMENTS if name in os.environ}
     values["PYTHON_IMAGE"] = base
     arguments = [f"--build-arg={name}={value}" for name, value in values.items()]
     os.environ["BUILDAH_FORMAT"] = "docker"  # Podman's default format drops the HEALTHCHECK
-    run(builder, "build", *arguments, f"--tag={IMAGE}", source)
-    run(builder, "save", "--output", output / f"{NAME}-image.tar", IMAGE)
+    for suffix, options in IMAGE_OPTIONS.items():
+        run(builder, "build", *arguments, *options, f"--tag={IMAGE}{suffix}", source)
+        run(builder, "save", "--output", output / f"{NAME}{suffix}-image.tar", f"{IMAGE}{suffix}")
 
 
 def move_to_dist(output: Path) -> None:
@@ -165,9 +168,9 @@ def build_release(scratch: Path, helm: str, builders: list[str], base: str) -> N
     except UnavailableError as reason:
         left_out.append(f"the chart: {reason}")
     try:
-        build_image(source, output, find_builder(builders, base), base)
+        build_images(source, output, find_builder(builders, base), base)
     except UnavailableError as reason:
-        left_out.append(f"the image: {reason}")
+        left_out.append(f"the images: {reason}")
     move_to_dist(output)
     for line in left_out:
         print(f"Left out {line}")

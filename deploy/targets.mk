@@ -13,7 +13,7 @@ wheelhouse:     ## download the wheels that the image needs, with its EXTRAS, fo
 	$(PYTHON) -m pip download --dest=wheelhouse --only-binary=:all: \
 	  $$(printf ' --requirement=deploy/locks/%s.txt' build runtime $$(echo '$(EXTRAS)' | tr , ' '))
 
-image-test:     ## build the image, and test it and the compose files; needs Docker, or root
+image-test:     ## build both images, and test them and the compose files; needs Docker, or root
 	$(PYTHON) -m pytest -m slow -rs tests/integration/image
 
 manifest:       ## copy the alerts into the chart, and generate the plain manifest from it; needs helm

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from trouped.base.image import IN_CONTAINER
+from trouped.base.image import AS_ETCD, IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.policy.memory import needed_bytes
@@ -88,12 +88,14 @@ def published_page_port(environ: Mapping[str, str]) -> int:
 def warn_if_unreachable(config: Config, environ: Mapping[str, str], sink: LogSink) -> None:
     """Log the flags to add if a member in a container has the default, loopback client URL."""
     if environ.get(IN_CONTAINER) and "listen-client-urls" not in config.explicit:
-        sink.log(
-            "warn",
-            "listening on loopback only: clients outside this container cannot connect",
-            advice="add --listen-client-urls=http://0.0.0.0:2379 "
-            "--advertise-client-urls=http://localhost:2379",
+        advice = (
+            "add --listen-client-urls=http://0.0.0.0:2379 "
+            "--advertise-client-urls=http://localhost:2379"
         )
+        if environ.get("ALLOW_NONE_AUTHENTICATION") and not config.config_file:
+            advice += f" (ALLOW_NONE_AUTHENTICATION=yes needs the entry point of {AS_ETCD})"
+        msg = "listening on loopback only: clients outside this container cannot connect"
+        sink.log("warn", msg, advice=advice)
 
 
 def warn_if_memory_is_short(config: Config, memory_bytes: int, sink: LogSink) -> None:

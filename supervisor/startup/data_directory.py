@@ -20,6 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from trouped.base.image import root_image_advice
 from trouped.base.start_error import StartError
 from trouped.storage.bolt.unfinished import unfinished_restore
 from trouped.storage.fs.factory import default_files
@@ -158,7 +159,7 @@ def _remedy(directory: Path, error: OSError) -> str:
         f"the member runs as user {user}, which must own {directory.absolute()}: create the "
         f"directory and `chown -R {user}` it (for a bind mount, on the host), or run the member "
         f"as its owner (docker run --user); in Kubernetes, set `fsGroup: {os.getegid()}` or "
-        "runAsUser in the pod's securityContext"
+        f"runAsUser in the pod's securityContext{root_image_advice()}"
     )
 
 

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from trouped.base.image import root_image_advice
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 
@@ -40,5 +41,6 @@ def start_error(error: OSError) -> StartError:
         advice = (
             f"the member runs as user {user}, which must own this: `chown -R {user}` it; in "
             f"Kubernetes, set `fsGroup: {os.getegid()}` in the pod's securityContext"
+            f"{root_image_advice()}"
         )
     return StartError(text, "cannot use a file that the member needs", advice=advice)

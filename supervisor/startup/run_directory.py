@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.base.image import AS_ETCD, IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.storage.fs.inodes import START_INODES, lacks_inodes
 from trouped.supervisor.config.config import Config
@@ -22,6 +23,7 @@ from trouped.transport.local.address import PATH_BYTES_MAX
 from trouped.transport.local.run_directory import (
     POINTER,
     ROOT_FILE,
+    SYSTEM_BASE,
     RunDirectoryError,
     bases,
     check_private,
@@ -66,7 +68,7 @@ def run_directory(config: Config, environ: Mapping[str, str]) -> Path:
             continue
         _write_pointer(directory, config)
         return directory
-    raise StartError(f"cannot make a run directory (--run-dir): {'; '.join(reasons)}")
+    raise _no_run_directory(reasons, config.run_dir, environ)
 
 
 @contextmanager
@@ -91,7 +93,18 @@ def temporary_socket_directory(run_dir: str, environ: Mapping[str, str]) -> Iter
         finally:
             remove(directory)
         return
-    raise StartError(f"cannot make a run directory (--run-dir): {'; '.join(reasons)}")
+    raise _no_run_directory(reasons, run_dir, environ)
+
+
+def _no_run_directory(reasons: list[str], run_dir: str, environ: Mapping[str, str]) -> StartError:
+    advice = "set --run-dir to a short path that only the member's user can write to"
+    if environ.get(IN_CONTAINER) and not run_dir:
+        advice = (
+            f"with a read-only root file system, mount a tmpfs at {SYSTEM_BASE}; "
+            f"or use {AS_ETCD}, which falls back to /dev/shm"
+        )
+    text = f"cannot make a run directory (--run-dir): {'; '.join(reasons)}"
+    return StartError(text, advice=advice)
 
 
 def _make(base: Path, config: Config) -> Path:

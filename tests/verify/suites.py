@@ -163,7 +163,7 @@ SUITES: Final = (
         "containers",
         "The image and the compose files work",
         "image/test_compose_*.py image/test_replaces_etcd.py image/test_commands.py "
-        "image/test_build.py image/test_health_check.py",
+        "image/test_build.py image/test_health_check.py image/test_as_etcd.py",
     ),
     Suite(
         "chart",

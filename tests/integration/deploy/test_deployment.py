@@ -43,8 +43,12 @@ def test_the_base_image_can_be_chosen_for_every_stage() -> None:
 
     assert found[0] == ("ARG", "PYTHON_IMAGE=python:3.11-slim-trixie")
     stages = [rest for name, rest in found if name == "FROM"]
-    assert len(stages) == 2
-    assert all(rest.startswith("${PYTHON_IMAGE}") for rest in stages)
+    assert stages == [
+        "${PYTHON_IMAGE} AS build",
+        "${PYTHON_IMAGE} AS common",
+        "common AS as-etcd",
+        "common",
+    ]
 
 
 def test_the_image_is_built_without_anything_from_a_registry_but_its_base() -> None:
@@ -117,6 +121,12 @@ def test_members_have_a_read_only_root_a_tmpfs_for_sockets_and_a_grace_period() 
 def test_the_compose_files_health_check_needs_a_quorum() -> None:
     for found in members().values():
         assert found["healthcheck"]["test"] == ["CMD", "troupectl", "health", "--local"]
+
+
+def test_the_readmes_compose_command_waits_for_that_check() -> None:
+    (command,) = re.findall(r"docker compose up[^#\n]*", (ROOT / "README.md").read_text())
+
+    assert "--wait" in command.split()
 
 
 def test_one_service_builds_the_image() -> None:

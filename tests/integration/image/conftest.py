@@ -56,7 +56,7 @@ def checkout(engine: Node | None, tmp_path_factory: pytest.TempPathFactory) -> P
 def image(
     engine: Node | None, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> str:
-    """The image that `make dist` saves, or else TROUPED_TEST_IMAGE."""
+    """The image from `make dist`, or else TROUPED_TEST_IMAGE. Add `-as-etcd` for the other."""
     if given := os.environ.get("TROUPED_TEST_IMAGE"):
         if reason := why_not(given):
             pytest.skip(reason)
@@ -65,8 +65,9 @@ def image(
     shutil.copytree(request.getfixturevalue("checkout"), source, symlinks=True)
     command = make_dist("BUILDERS=docker", "PIP_NO_INDEX=1")
     subprocess.run(command, cwd=source, check=True, timeout=BUILD_SECONDS)
-    docker("rmi", f"trouped:{__version__}")
-    docker("load", f"--input={source}/dist/trouped-{__version__}-image.tar")
+    for tag in (__version__, f"{__version__}-as-etcd"):
+        docker("rmi", f"trouped:{tag}")
+        docker("load", f"--input={source}/dist/trouped-{tag}-image.tar")
     return f"trouped:{__version__}"
 
 
@@ -75,7 +76,7 @@ def start(image: str) -> Iterator[Start]:
     """`start(*command, options=...)` starts a container and returns its ID."""
     containers: list[str] = []
 
-    def run(*command: str, options: tuple[str, ...] = ()) -> str:
+    def run(*command: str, options: tuple[str, ...] = (), image: str = image) -> str:
         containers.append(docker("run", "--detach", *options, image, *command))
         return containers[-1]
 

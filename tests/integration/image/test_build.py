@@ -13,6 +13,7 @@ from packaging.utils import canonicalize_name
 
 from tests.support.image.build import build, download_wheels
 from tests.support.image.engine import BASE, ROOT, EngineError, docker
+from tests.support.packaging.windows import check_out_as_on_windows
 
 LOCKS = runpy.run_path(str(ROOT / "deploy/locks/update.py"))
 EXTRAS = f"EXTRAS={','.join(LOCKS['EXTRAS'])}"
@@ -78,3 +79,28 @@ def test_all_extras_install_together(with_extras: Path) -> None:
     built = build(with_extras, "--target=build", f"--build-arg={EXTRAS}")
 
     shell(built, "/opt/trouped/bin/python3 -c 'import boto3, opentelemetry.sdk, pytest'")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+@pytest.mark.parametrize("buildkit", ["0", "1"])
+def test_a_build_without_a_target_is_unprivileged(
+    checkout: Path, buildkit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DOCKER_BUILDKIT", buildkit)
+
+    assert shell(build(checkout), "id -u; pwd").split() == ["65532", "/var/lib/trouped"]
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_a_checkout_by_git_for_windows_builds_an_image_that_runs(
+    checkout: Path, tmp_path: Path
+) -> None:
+    check_out_as_on_windows(checkout, tmp_path / "clone")
+    assert (tmp_path / "clone/src/trouped/actors").is_file()
+
+    built = build(tmp_path / "clone", "--target=as-etcd")
+
+    assert docker("run", "--rm", built, "--version").startswith("etcd Version: 3.")
+    assert "3.7" in docker("run", "--rm", built, "etcdutl", "version")

@@ -10,7 +10,6 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -22,23 +21,12 @@ from tests.support.image.engine import (
     log_of,
     published,
 )
+from tests.support.image.member_log import SERVING, entries, serving
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.client import Client
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e]
-SERVING = '"msg":"grpc service status changed","service":"","status":"SERVING"'
 PUBLISH = "--publish=127.0.0.1::2379"
-
-
-def serving(container: str) -> str:
-    """Wait for the log line that tools wait for, and return the container."""
-    eventually(lambda: SERVING in log_of(container), "the member logs SERVING", 90.0)
-    return container
-
-
-def entries(container: str, level: str) -> list[dict[str, Any]]:
-    lines = map(json.loads, log_of(container).splitlines())
-    return [line for line in lines if line["level"] == level]
 
 
 @pytest.mark.parametrize(

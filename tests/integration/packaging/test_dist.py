@@ -121,7 +121,7 @@ def test_nothing_stale_is_released_and_omissions_are_explained(
     assert archived(clone / "dist") == archived(built) - {"SECURITY.md"}
     assert "Left out actors/untracked.py: Git does not track it" in printed
     assert "Left out the chart: no-helm is not installed" in printed
-    assert "Left out the image: absent is not installed" in printed
+    assert "Left out the images: absent is not installed" in printed
     assert "images broke" in printed
     assert "pull broke" in printed
 

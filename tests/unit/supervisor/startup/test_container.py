@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from trouped.base.image import AS_ETCD
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.supervisor.config.command_line import read_arguments
@@ -20,6 +21,8 @@ from trouped.supervisor.startup.container import (
     warn_if_unreachable,
 )
 from trouped.supervisor.startup.data_directory import lock_data_dir
+from trouped.supervisor.startup.file_access import start_error
+from trouped.supervisor.startup.run_directory import run_directory, temporary_socket_directory
 
 LISTENS = ["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://a:1"]
 
@@ -79,3 +82,64 @@ def test_an_unwritable_data_directory_gets_a_remedy(
 def test_an_invalid_page_port_is_refused(value: str) -> None:
     with pytest.raises(StartError, match="not a port number"):
         published_page_port({PAGE_PORT: value})
+
+
+@pytest.mark.parametrize(("variable", "names_it"), [("yes", True), ("", False)])
+def test_bitnamis_variable_gets_the_name_of_the_image_that_honours_it(
+    variable: str, names_it: bool, tmp_path: Path
+) -> None:
+    sink = LogSink(level="info", log_format="json", outputs=[str(tmp_path / "log")])
+    environ = {IN_CONTAINER: "true", "ALLOW_NONE_AUTHENTICATION": variable}
+
+    warn_if_unreachable(parse([], {}), environ, sink)
+
+    assert (AS_ETCD in (tmp_path / "log").read_text()) is names_it
+
+
+@pytest.mark.parametrize(
+    ("in_container", "user", "names_it"),
+    [("true", 65532, True), ("true", 0, False), ("", 1, False)],
+)
+def test_a_denied_access_in_the_unprivileged_image_names_the_other_image(
+    in_container: str, user: int, names_it: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    denied = PermissionError(errno.EACCES, "Permission denied", "/etcd")
+
+    def refuse(*_: object, **__: object) -> None:
+        raise denied
+
+    monkeypatch.setenv(IN_CONTAINER, in_container)
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    monkeypatch.setattr(Path, "mkdir", refuse)
+
+    with pytest.raises(StartError) as caught:
+        lock_data_dir(tmp_path / "data")
+
+    assert (AS_ETCD in caught.value.advice) is names_it
+    assert (AS_ETCD in start_error(denied).advice) is names_it
+
+
+@pytest.mark.parametrize(
+    ("flags", "environ", "remedy"),
+    [
+        ([], {IN_CONTAINER: "true"}, f"mount a tmpfs at /run/trouped; or use {AS_ETCD}"),
+        (["--run-dir=/sockets"], {IN_CONTAINER: "true"}, "set --run-dir"),
+        ([], {}, "set --run-dir"),
+    ],
+)
+def test_a_read_only_root_gets_a_remedy(
+    flags: list[str], environ: dict[str, str], remedy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(path: Path, **_: object) -> None:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(path))
+
+    config = parse(flags, {})
+    monkeypatch.setattr(Path, "mkdir", refuse)
+
+    with pytest.raises(StartError) as own:
+        run_directory(config, environ)
+    with pytest.raises(StartError) as joining, temporary_socket_directory(config.run_dir, environ):
+        pass
+
+    assert remedy in own.value.advice
+    assert remedy in joining.value.advice

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -176,5 +177,7 @@ def test_the_entry_point_runs_other_commands_in_the_chosen_directory(tmp_path):
     assert shown.strip() == str(tmp_path)
 
 
-def test_the_image_works_where_its_programs_expect():
-    assert f"\nWORKDIR {image.WORKDIR}\n" in (ROOT / "Dockerfile").read_text()
+def test_the_images_work_where_their_programs_expect():
+    found = re.findall(r"^WORKDIR (.+)", (ROOT / "Dockerfile").read_text(), re.MULTILINE)
+
+    assert found[-2:] == [str(image.ETCD_WORKDIR), str(image.WORKDIR)]
