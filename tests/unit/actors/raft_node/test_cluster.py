@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.raft_node_cluster import Bench, Node
+from tests.support.actors.shm import set_peer
 from trouped.actors.messages import (
     Apply,
     Grant,
@@ -20,11 +21,10 @@ from trouped.actors.messages import (
     ReadStates,
     TransferLeader,
 )
-from trouped.actors.metrics.layout import RaftMetric
+from trouped.actors.metrics.layout import PeerMetric, RaftMetric
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node.actor import LAZY_NS
 from trouped.actors.shared.raft_state import RaftState
-from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.raft.messages import MsgApp, MsgReadIndex
 from trouped.transport.local.mailbox import Flush
 
@@ -282,8 +282,8 @@ def test_refused_messages_are_logged_at_most_once_per_second(
 
 
 def test_a_start_beside_active_peers_is_fast(bench: Bench) -> None:
-    node = next(iter(bench.nodes.values()))
-    TransportStateWriter(node.actor.shm).active_peers = 2
+    node, peer, _ = bench.nodes.values()
+    set_peer(node.actor.shm, 0, {PeerMetric.ID: peer.id, PeerMetric.ACTIVE_SINCE_NS: 1})
 
     for _ in range(16):
         if any(n.word(RaftState.is_leader) for n in bench.nodes.values()):
