@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trouped.base.image import IN_CONTAINER
+from trouped.base.image import AS_ETCD, IN_CONTAINER
 from trouped.supervisor.volumes import mount_of
 
 WORKDIR: Final = Path("/var/lib/trouped")
@@ -52,3 +52,9 @@ def has_data(directory: Path) -> bool:
 if __name__ == "__main__":
     enter_working_directory()
     print(Path.cwd())  # noqa: T201
+
+
+def root_image_advice() -> str:
+    """Return a last clause for the advice about a denied access, or "" if root is no option."""
+    is_unprivileged = os.environ.get(IN_CONTAINER) and os.geteuid() != 0
+    return f"; or use {AS_ETCD}, which runs as root like etcd's" if is_unprivileged else ""

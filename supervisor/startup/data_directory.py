@@ -20,13 +20,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.base.image import root_image_advice
 from trouped.base.start_error import StartError
 from trouped.storage.bolt.unfinished import unfinished_restore
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.failed_sync import rewrite_sqlite_wal
 from trouped.storage.wal.log import Wal
+from trouped.supervisor.image import root_image_advice
 
 KNOWN = frozenset({"member", "fixtures"})
 """The expected entries of a data directory: the data, and the auto-TLS certificates."""

@@ -6,9 +6,9 @@ import os
 from pathlib import Path
 from typing import Final
 
-from trouped.base.image import root_image_advice
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
+from trouped.supervisor.image import root_image_advice
 
 DISPOSABLE: Final = (
     *("db/checkpointed", "scrub", "ballast", "cluster-token"),

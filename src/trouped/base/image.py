@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 IN_CONTAINER: Final = "TROUPED_IN_CONTAINER"
@@ -11,9 +10,3 @@ TEMPORARY_DATA: Final = "TROUPED_TEMPORARY_DATA"
 """The environment variable that marks a member's data as meant to be lost, as in a test."""
 AS_ETCD: Final = "the image that `docker build --target as-etcd` builds"
 """How advice names the image that can replace etcd's."""
-
-
-def root_image_advice() -> str:
-    """Return a last clause for the advice about a denied access, or "" if root is no option."""
-    is_unprivileged = os.environ.get(IN_CONTAINER) and os.geteuid() != 0
-    return f"; or use {AS_ETCD}, which runs as root like etcd's" if is_unprivileged else ""
