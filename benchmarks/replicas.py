@@ -27,6 +27,7 @@ from benchmarks.load import go_load
 from benchmarks.load.generator import GeneratorError
 from benchmarks.report import page, results, tables
 from benchmarks.servers import procfs
+from benchmarks.servers.children import tied_to_parent
 from benchmarks.servers.clusters import Cluster, clusters, folder_for_servers
 from benchmarks.servers.members import Member, Server
 from benchmarks.sites.network import VOTERS, Sites, enter_own_network
@@ -210,7 +211,7 @@ def main() -> int:
     if given.quick:
         given.seconds = 4.0
     enter_own_network()
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subprocess.run(tied_to_parent(["ip", "link", "set", "lo", "up"]), check=True)
     server = replace(Server.named(given.subject), extra=("--strict-reconfig-check=false",))
     rows = [row for name in given.figures or FIGURES for row in FIGURES[name](server, given)]
     print(text := render(rows))
