@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import pytest
 
-from trouped.cli.platforms import platform_problem
 from trouped.pytest_trouped import FaultWarning, old_names
 
 if TYPE_CHECKING:
@@ -282,6 +281,8 @@ def shared_cluster(
 
 
 def _check_platform() -> None:
+    from trouped.cli.platforms import platform_problem
+
     if problem := platform_problem():
         pytest.fail(problem, pytrace=False)
 
