@@ -53,6 +53,8 @@ def test_the_wal_is_reset_while_listings_overlap(tmp_path: Path) -> None:
         with Client(member.endpoint) as client:
             while not stop.wait(0.01):
                 client.put(b"key", b"y" * 100_000, timeout=30.0)
+                # With only large values, a file with larger pages would replace the watched one.
+                client.put(b"small", b"y", timeout=30.0)
 
     with Member(tmp_path, binary, flags=["--gateways=1", "--enable-v2"], environ=environ) as member:
         with V2Client(member.endpoint) as client:
