@@ -95,7 +95,7 @@ def create(name, chunks):
     time.sleep(60)
 
 member, bucket = Path(sys.argv[1], "member"), SimpleNamespace(create=create)
-SnapshotProgram._read_head = lambda self: SimpleNamespace(sequence=1, chain=1)
+SnapshotProgram._read_head = lambda self: SimpleNamespace(sequence=1, chain=1, recipients=())
 directories = member / "db", member / "wal"
 program = SnapshotProgram(bucket, *directories, os.getppid(), Job(1, 0, 0), Clock(), lambda _: None)
 program.add_snapshot(0)
