@@ -24,9 +24,7 @@ COMMITS: Final = {
 LATEST: Final = tuple(COMMITS)[-1]
 PEERS: Final = tuple(version for version in COMMITS if version >= "0.5")
 """The releases that can share a cluster with this one."""
-SAMPLED: Final = tuple(version for version in COMMITS if version != "0.7")
-"""The releases with samples of their data. Release 0.7 writes the formats of 0.6."""
-WITH_BACKUP: Final = SAMPLED[2:]
+WITH_BACKUP: Final = tuple(version for version in COMMITS if version >= "0.3")
 """The releases with a sample of a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {
     "0.1": "supervisor.root"

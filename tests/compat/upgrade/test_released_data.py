@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.compat.upgrade.releases import SAMPLED, WITH_BACKUP, samples, unavailable
+from tests.compat.upgrade.releases import COMMITS, LATEST, WITH_BACKUP, samples, unavailable
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
 from tests.support.member.etcdctl import Etcdctl
 from tests.support.member.v2_client import V2Client
@@ -128,10 +128,10 @@ def are_ports_free(found: list[Copy]) -> bool:
 @pytest.mark.parametrize(
     ("version", "kind"),
     [
-        *((version, "single") for version in SAMPLED),
-        *(pytest.param(version, "cluster", marks=pytest.mark.slow) for version in SAMPLED[1:-1]),
+        *((version, "single") for version in COMMITS),
+        *(pytest.param(version, "cluster", marks=pytest.mark.slow) for version in [*COMMITS][1:-1]),
         ("0.1", "cluster"),
-        (SAMPLED[-1], "cluster"),
+        (LATEST, "cluster"),
     ],
 )
 def test_released_data_opens_with_all_its_content(version: str, kind: str, tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ def test_the_released_continuous_backup_restores_whole(
         member.stop()
 
 
-@pytest.mark.parametrize("version", SAMPLED)
+@pytest.mark.parametrize("version", COMMITS)
 @pytest.mark.parametrize("missing", ["db", "wal"])
 def test_either_store_is_enough_for_a_salvage(tmp_path: Path, version: str, missing: str) -> None:
     recorded = unpack(version, "single", tmp_path)
