@@ -49,7 +49,9 @@ class Run:
         self._output = 0, self._began  # its size, and when it last grew
         self._patience = SILENT_SECONDS_MAX * max(1, share / effort.SHORT)
         command = [sys.executable, "-m", "pytest", "-m", "slow", f"-n={suite.workers}"]
-        command += ["-p", evidence.__name__, f"--evidence={self._evidence}", "--showlocals"]
+        # pytest warns of a plugin that another has imported before it is loaded.
+        command += [f"-p{plugin.__name__}" for plugin in (effort, repeating, evidence)]
+        command += [f"--evidence={self._evidence}", "--showlocals"]
         command += ["-rA", "--durations=20", f"--junitxml={self._report}", *suite.files()]
         environ = os.environ | {
             effort.VARIABLE: str(share),

@@ -167,7 +167,10 @@ class World:
 
     def check(self):
         for stranger in self.strangers:
-            assert not EFFECTS & {*stranger.received}, "a request has reached another cluster"
+            effects = EFFECTS & {*stranger.received}
+            if self.is_unverifiable(stranger):  # the manual says that it is still asked about users
+                effects.discard("Auth/AuthStatus")
+            assert not effects, "a request has reached another cluster"
         for copy in self.copies:
             copy.memory.check()
             assert not {*EFFECTS, "KV/Range"} & {*copy.received}, (
@@ -186,6 +189,12 @@ class World:
             return True
         history = copy.history().items()
         return all(cluster.keys[revision - 2 : revision - 1] == [key] for revision, key in history)
+
+    def is_unverifiable(self, cluster):
+        """Return whether a cluster has the source's id, and has compacted all that a copy has."""
+        compacted = cluster.driver.machine.compact_revision
+        is_overtaken = any(max(copy.history(), default=1) < compacted for copy in self.copies)
+        return cluster.cluster_id == SOURCE_ID and is_overtaken
 
     def has_ended(self):
         return {copy for copy in self.copies if has_ended(copy.state)}

@@ -21,7 +21,7 @@ from trouped.policy.migration import fences
 from trouped.policy.migration.identity import Trust
 
 pytestmark = pytest.mark.thorough
-ONCE_FAILED = (137,)
+ONCE_FAILED = (137, 192)
 
 
 @pytest.mark.parametrize(
