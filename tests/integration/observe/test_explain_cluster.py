@@ -109,11 +109,8 @@ def test_slow_follower_disks_are_explained_as_a_quorum_wait(
     assert named in {f"{member.name} answered last" for member in followers}
 
 
-def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
-    leader = cluster.leader()
-    followers = cluster.others(leader)
-    names = {member.name for member in followers}
-    slow_disks(*followers)
+def awaited_followers(leader: ClusterMember) -> set[str]:
+    """Return the names in the explanation of a put that is still waiting for a quorum."""
     with Client(leader.endpoint) as client:
         seen: list[str] = []
 
@@ -130,7 +127,28 @@ def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[...,
     said, _, named = seen[-1].partition(": no answer yet from ")
     assert said.startswith("not answered for ")
     assert said.endswith("in raft-node, waiting for a quorum of followers")
-    assert set(named.split(", ")) <= names
+    return set(named.split(", "))
+
+
+def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
+    leader = cluster.leader()
+    followers = cluster.others(leader)
+    names = {member.name for member in followers}
+    slow_disks(*followers)
+
+    assert awaited_followers(leader) <= names
+
+
+@pytest.mark.long
+def test_lagging_replica_is_not_named_as_awaited(tmp_path: Path) -> None:
+    with Cluster(tmp_path, size=2, flags=["--enable-faults", "--gateways=1"]) as cluster:
+        leader = cluster.leader()
+        (follower,) = cluster.others(leader)
+        cluster.add_replica()
+        for member in cluster.others(leader):
+            injector.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 120.0})
+
+        assert awaited_followers(leader) == {follower.name}
 
 
 def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[..., None]) -> None:

@@ -133,6 +133,15 @@ def test_replica_need_not_have_the_flags_of_a_leader(five: Figures) -> None:
     assert five.findings() == ["warning flags-differ r1"]
 
 
+def test_only_voters_must_agree_on_the_backups_recipients(five: Figures) -> None:
+    for name in five.of:
+        five.vitals(name)["flags"]["backup-recipient"] = "unset" if name == "r1" else "age1new"
+    assert five.findings() == []
+
+    five.vitals("m2")["flags"]["backup-recipient"] = "age1old"
+    assert five.findings() == ["warning flags-differ m2"]
+
+
 def test_shared_replicas_do_not_hide_two_quorums() -> None:
     figures = Figures(2, replicas=2)
     figures.of["m2"]["raft"] |= {"role": "leader", "leader": "m2", "term": 3}
