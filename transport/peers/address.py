@@ -15,7 +15,6 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -30,7 +29,6 @@ HOST_LENGTH_MAX: Final = 253
 HOSTS_MAX: Final = 4096
 THREADS_MAX: Final = 8
 """The limit on concurrent DNS lookups. One slow name must not delay the other peers."""
-HOSTS_FILE: Final = Path("/etc/hosts")
 _POD_NAME: Final = re.compile(r"([^.]+\.){3}svc\.")
 _ZONE: Final = re.compile(r"[A-Za-z0-9_.-]{1,15}")
 """The IPv6 zone (network interface) names that libzmq accepts."""
@@ -136,15 +134,7 @@ def _qualified(host: str) -> str:
     pod = _POD_NAME.match(name)
     is_own = pod is not None and pod[0].startswith(f"{host}.")
     is_loopback = ipaddress.ip_address(address[0]).is_loopback
-    return name if is_own and not is_loopback and not _is_in_hosts_file(host) else host
-
-
-def _is_in_hosts_file(host: str) -> bool:
-    try:
-        lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
-    except FileNotFoundError:
-        return False
-    return any(host in line.partition("#")[0].split() for line in lines)
+    return name if is_own and not is_loopback else host
 
 
 def local_address(target: str) -> str:

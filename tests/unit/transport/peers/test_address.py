@@ -127,10 +127,10 @@ POD = "m1.db.prod.svc.cluster.local"
 
 
 @pytest.fixture
-def machine(monkeypatch, tmp_path):
-    """Sets the full name, address and hosts file of m1. Every other name resolves to 10.0.0.1."""
+def machine(monkeypatch):
+    """Sets the full name and the address of m1. Every other name resolves to 10.0.0.1."""
 
-    def configure(full: str, own: str, hosts_file: str) -> None:
+    def configure(full: str, own: str) -> None:
         def getaddrinfo(name, *_, **__):
             canonical, address = (full, own) if name in ("m1", full) else (name, "10.0.0.1")
             if not address:
@@ -139,9 +139,6 @@ def machine(monkeypatch, tmp_path):
 
         monkeypatch.setattr(socket, "gethostname", lambda: "m1")
         monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-        monkeypatch.setattr(peer_address, "HOSTS_FILE", tmp_path / "hosts")
-        if hosts_file:
-            (tmp_path / "hosts").write_text(hosts_file)
 
     return configure
 
@@ -160,22 +157,20 @@ def machine(monkeypatch, tmp_path):
     ],
 )
 def test_a_pod_finds_its_own_address_despite_stale_dns(machine, host, own, expected) -> None:
-    machine(POD, own, f"{own} {POD} m1 # not {host}")
+    machine(POD, own)
 
     assert peer_address.resolve(host) == (expected,)
 
 
 @pytest.mark.parametrize(
-    ("full", "host", "hosts_file"),
+    ("full", "host"),
     [
-        ("m1.cluster.example.com", "m1.cluster", "10.0.0.1 m1.cluster"),
-        ("m1.cluster.example.com", "m1.cluster", ""),
-        ("m1.example.com.au", "m1.example.com", ""),
-        ("m1.cluster.svc.example.com", "m1.cluster", ""),
-        (POD, "m1.db", "10.0.0.1\tother M1.db"),
+        ("m1.cluster.example.com", "m1.cluster"),
+        ("m1.example.com.au", "m1.example.com"),
+        ("m1.cluster.svc.example.com", "m1.cluster"),
     ],
 )
-def test_a_prefix_of_the_machines_name_may_be_another_host(machine, full, host, hosts_file) -> None:
-    machine(full, "10.0.0.2", hosts_file)
+def test_a_prefix_of_the_machines_name_may_be_another_host(machine, full, host) -> None:
+    machine(full, "10.0.0.2")
 
     assert peer_address.resolve(host) == ("10.0.0.1",)
