@@ -49,12 +49,12 @@ def has_data(directory: Path) -> bool:
     return os.path.exists(directory / "member" / "db") or any(directory.glob("*.wal"))
 
 
-if __name__ == "__main__":
-    enter_working_directory()
-    print(Path.cwd())  # noqa: T201
-
-
 def root_image_advice() -> str:
     """Return a last clause for the advice about a denied access, or "" if root is no option."""
     is_unprivileged = os.environ.get(IN_CONTAINER) and os.geteuid() != 0
     return f"; or use {AS_ETCD}, which runs as root like etcd's" if is_unprivileged else ""
+
+
+if __name__ == "__main__":
+    enter_working_directory()
+    print(Path.cwd())  # noqa: T201
