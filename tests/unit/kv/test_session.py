@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -130,8 +131,8 @@ class MarkIgnored(Sessions):
 class CloseIgnored(Sessions):
     """An earlier session of the same member and slot stays open."""
 
-    def open(self, session_id: int, member_id: int, slot: int) -> bool:
-        return super().open(session_id, session_id, slot)
+    def open(self, session_id: int, member_id: int, slot: int, *more: Any) -> bool:
+        return super().open(session_id, session_id, slot, *more)
 
 
 def run_seeds(seeds: int) -> None:
