@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Generator
-from typing import IO
+from typing import IO, Final
 
 import pytest
 
-from trouped.warnings_file import VARIABLE
-
+# Not imported from the product, because `make bench-targets` also runs tests on releases without it.
+VARIABLE: Final = "TROUPED_TEST_WARNINGS_FILE"
 _FILE = pytest.StashKey[IO[bytes]]()
 
 
