@@ -13,7 +13,7 @@ from typing import IO, Final
 
 import pytest
 
-# Not imported from the product, because `make bench-targets` also runs tests on releases without it.
+# Not imported from the product, because `make bench-targets` also runs tests on older releases.
 VARIABLE: Final = "TROUPED_TEST_WARNINGS_FILE"
 _FILE = pytest.StashKey[IO[bytes]]()
 
