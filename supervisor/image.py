@@ -45,7 +45,16 @@ def is_on_volume(path: Path) -> bool:
 
 
 def has_data(directory: Path) -> bool:
-    """Return whether a data directory has a database, or a --wal-dir a Raft log."""
+    """Return whether a data directory has a database, or a --wal-dir a Raft log.
+
+    Raises PermissionError if the directory is in one that this user may not enter.
+    """
+    try:
+        directory.stat()  # newer versions of Python hide this error in `glob`
+    except PermissionError:
+        raise
+    except OSError:
+        return False
     return os.path.exists(directory / "member" / "db") or any(directory.glob("*.wal"))
 
 
