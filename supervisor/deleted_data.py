@@ -13,6 +13,7 @@ from pathlib import Path
 
 from trouped.storage.db.database import DatabaseError, generation, is_database_name, parse_file_name
 from trouped.storage.fs.claims import DeletedError, check_claims
+from trouped.storage.fs.presence import path_exists
 
 
 def find_deletion(database: Path, *, was_used: bool) -> str:
@@ -20,7 +21,7 @@ def find_deletion(database: Path, *, was_used: bool) -> str:
     with suppress(PermissionError):  # nothing is known then
         try:
             check_claims()
-            if was_used and not (path := database / generation(database)).exists():
+            if was_used and not path_exists(path := database / generation(database)):
                 return str(DeletedError(path))
         except DeletedError as error:
             return str(error)

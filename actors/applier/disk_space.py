@@ -24,6 +24,7 @@ from trouped.policy.volume import PARTS, Volume
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.volume import allocate_for_checkpoint, measure
 from trouped.storage.fs.inodes import lacks_inodes
+from trouped.storage.fs.presence import path_exists
 
 Waiting: TypeAlias = tuple[int, int, bytes]
 """An entry that waits to be applied: (term, type, data)."""
@@ -117,7 +118,7 @@ class DiskSpace:
 
     def _count_inodes(self, store: SqliteStore) -> None:
         self._inodes_wal_bytes = store.wal_bytes()
-        directories = filter(Path.exists, (store.path.parent, self._raft_log))
+        directories = filter(path_exists, (store.path.parent, self._raft_log))
         lacked = self._lacks_inodes
         self._lacks_inodes = env.external("inodes", lambda: any(map(lacks_inodes, directories)))
         if self._lacks_inodes and not lacked:

@@ -18,6 +18,7 @@ from trouped.base.start_error import StartError
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.fs.files import write_durably
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.context import ActorContext
 from trouped.transport.peers.membership.announce import JoinInfo
 
@@ -26,7 +27,7 @@ FILE: Final = "invitation"
 
 def has_join_info(data_dir: Path) -> bool:
     """Return whether the data directory belongs to a member that joins or has joined a cluster."""
-    return (data_dir / "member" / FILE).exists()
+    return path_exists(data_dir / "member" / FILE)
 
 
 def write_join_info(data_dir: Path, join_info: JoinInfo) -> None:

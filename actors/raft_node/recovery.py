@@ -45,6 +45,7 @@ from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import LogMismatchError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.fs.lineage import check_lineage, extend_lineage
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.errors import WalCorruptError
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
@@ -93,7 +94,7 @@ def recover(
     if is_new:
         _check_unused(database, directory)
         _create_first_log(context, directory, files)
-    elif (directory / NEW).exists():
+    elif path_exists(directory / NEW):
         _finish(directory, files)
     _check_single_log(context, directory, files)
     if exists(database) and not is_new:
@@ -205,7 +206,7 @@ def _check_single_log(context: ActorContext, directory: Path, files: Files) -> N
 @external
 def _check_snapshot(database: Path, replay: Replay, applied_index: int) -> None:
     """Require the file of a snapshot that was recorded, but not yet installed by the applier."""
-    if not (database / snapshot_name(replay.snapshot.term, replay.snapshot.index)).exists():
+    if not path_exists(database / snapshot_name(replay.snapshot.term, replay.snapshot.index)):
         raise LogMismatchError(
             f"the log begins at index {replay.snapshot.index + 1}, "
             f"but the database has applied only up to {applied_index}"
@@ -259,10 +260,10 @@ def _create(
     `identity` is (member id, cluster id). A joining member has no entries and no term yet.
     """
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not directory.exists():
+    if not path_exists(directory):
         files.make_directory(directory)
     partial = directory / NEW
-    if partial.exists():  # left by an interrupted start
+    if path_exists(partial):  # left by an interrupted start
         _remove(partial, files)
     wal = Wal.create(partial, msgpack.packb(identity), files, segment_bytes=scaled(SEGMENT_BYTES))
     if entries:

@@ -15,6 +15,7 @@ import zstandard
 
 from trouped.actors.recording.records import ACTORS, RECORD_BYTES_MAX, RecordingError
 from trouped.environment import env
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.address import recording_socket
 from trouped.transport.local.control import ControlClient, ControlTimeoutError
 
@@ -70,7 +71,7 @@ def _restarted(run_dir: Path, actor: str, goes_on: Callable[[], bool]) -> Iterat
         try:
             listener.listen()
             # The actor may exit before its answer has left. Its successor removes the socket.
-            _ask_restart(run_dir, actor, lambda: goes_on() and path.exists())
+            _ask_restart(run_dir, actor, lambda: goes_on() and path_exists(path))
             poller = select.poll()
             poller.register(listener, select.POLLIN)
             while not poller.poll(1000 * POLL_SECONDS):

@@ -29,6 +29,7 @@ from trouped.base.redaction import redact_urls
 from trouped.environment import Environment, env, using
 from trouped.policy.egress import Outlet
 from trouped.storage.db.database import snapshot_name
+from trouped.storage.fs.presence import is_directory, is_file
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.run_directory import SHM_FILE
 from trouped.transport.shm.table import BLOCK_SLOTS, Cell, SharedTable
@@ -96,12 +97,12 @@ class _Recorder(Tape):
         read = [pattern for pattern in contract.reads_files.split() if pattern != "db"]
         for pattern in (*read, *contract.writes_files.split()):
             for path in [log_directory(context)] if pattern == "wal" else member.glob(pattern):
-                if not path.is_dir():
+                if not is_directory(path):
                     yield "member", path.name, path
                     continue
                 # A SQLite WAL goes before its database, into which a checkpoint may move it.
                 for file in sorted(path.iterdir(), reverse=True):
-                    if file.is_file() and not file.name.endswith("-shm"):
+                    if is_file(file) and not file.name.endswith("-shm"):
                         yield "member", f"{pattern}/{file.name}", file
 
     def _send_file(self, directory: str, name: str, path: Path) -> None:

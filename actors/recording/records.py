@@ -18,6 +18,8 @@ from typing import Any, Final
 import msgpack
 import zstandard
 
+from trouped.storage.fs.presence import is_file
+
 ACTORS: Final = ("applier", "lessor", "compactor", "raft-node")
 RECORD_BYTES_MAX: Final = 256 << 20
 RECORD_ITEMS_MAX: Final = 1 << 21
@@ -72,7 +74,7 @@ OPAQUE: Final = pack(Opaque())
 
 def is_recording(path: Path) -> bool:
     """Return whether a file begins like a recording."""
-    if not path.is_file():
+    if not is_file(path):
         return False
     with path.open("rb") as file:
         return file.read(len(_MAGIC)) == _MAGIC

@@ -32,6 +32,7 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.wire import codec_for, kind, neighbours
 from trouped.environment import env
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.address import recording_socket
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
@@ -307,7 +308,7 @@ class Actor(pykka.ThreadingActor):
         Actor._ask_stop(self)  # a leader need not hand over for so short a pause
 
     def _restart_for_recording(self) -> dict[str, Any]:
-        if recording_socket(self.context.run_dir, self.name).exists():  # or else it has begun
+        if path_exists(recording_socket(self.context.run_dir, self.name)):  # or else it has begun
             self.restart()
         return {}
 

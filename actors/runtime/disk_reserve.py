@@ -20,6 +20,7 @@ from typing import Final
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.environment import env
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.log import Logger
 
 BALLAST_BYTES: Final = 64 << 20
@@ -35,7 +36,7 @@ class Ballast:
         self._path = directory / "ballast"
         # A shorter file was left by a process killed while creating it, and does not count.
         least = self._size(env.statvfs(directory))
-        self._present = self._path.exists() and self._path.stat().st_size >= least
+        self._present = path_exists(self._path) and self._path.stat().st_size >= least
 
     @property
     def present(self) -> bool:

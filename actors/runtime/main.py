@@ -9,6 +9,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.storage.fs.claims import DELETED_EXIT_CODE, DeletedError
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL, STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.quarantine import QUARANTINE_EXIT_CODE, quarantine_for
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.address import recording_socket
@@ -18,7 +19,7 @@ from trouped.transport.local.log import Logger
 
 def _start(actor_class: type[Actor], context: ActorContext) -> None:
     tool = recording_socket(context.run_dir, context.name)
-    if not tool.exists():
+    if not path_exists(tool):
         actor_class.start(context)
         return
     from trouped.actors.recording.recorder import recorded  # imported late: rarely needed

@@ -13,12 +13,13 @@ from trouped.policy.egress import Marker
 from trouped.storage.db.database import generation
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import write_durably
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.maintenance import kept_databases
 
 
 def present(data_dir: Path) -> set[Marker]:
     """Return the markers that exist, among those without an index in their names."""
-    return {marker for marker in Marker if (data_dir / "member" / marker).exists()}
+    return {marker for marker in Marker if path_exists(data_dir / "member" / marker)}
 
 
 def mark_copied(data_dir: Path, index: int, *, has_data: bool) -> None:
@@ -50,7 +51,11 @@ def confirm(data_dir: Path, index: int, *, is_independent: bool) -> list[Path]:
 
 
 def _copies(data_dir: Path) -> dict[int, Path]:
-    found = data_dir.glob(f"member/{Marker.UNCONFIRMED}*")
+    try:  # `glob` would hide an error, and so a doubt
+        files = list((data_dir / "member").iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    found = (path for path in files if path.name.startswith(Marker.UNCONFIRMED))
     paths = {path.name.removeprefix(Marker.UNCONFIRMED): path for path in found}
     return {int(index): path for index, path in paths.items() if index.isdecimal()}
 
@@ -65,7 +70,7 @@ def save_baseline(data_dir: Path, index: int) -> None:
 def load_baseline(data_dir: Path) -> int:
     """Return the baseline, or 0. It is stored twice, since a wrong one could end all comparing."""
     path = data_dir / "member" / Marker.BASELINE
-    first, _, second = (path.read_bytes() if path.exists() else b"").strip().partition(b" ")
+    first, _, second = (path.read_bytes() if path_exists(path) else b"").strip().partition(b" ")
     return int(first) if first == second and first.isdigit() else 0
 
 

@@ -65,6 +65,7 @@ from trouped.storage.db.database import DamagedDatabaseError, DiskFullError, exi
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DAMAGE_MANUAL
 from trouped.storage.fs.files import scaled
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.quarantine import Cause
 from trouped.storage.integrity.scrub import STAGE_SECONDS, STEP_SECONDS, Scrub
 from trouped.storage.maintenance.checkpoint import Checkpointer
@@ -194,7 +195,7 @@ class Snapshotter(Actor):
     @handles(Tick)
     def tick(self, message: Tick) -> None:
         """Run the checkpoints, transfers, purges and scrub steps that are due."""
-        if self._damage_record.exists():
+        if path_exists(self._damage_record):
             raise DamagedDatabaseError("another process of this member has found damage")
         self._check_names()
         # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.

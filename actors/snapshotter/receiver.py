@@ -46,6 +46,7 @@ from trouped.raft.state import Snapshot, SnapshotMetadata
 from trouped.storage.db.database import parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.write_behind import begin_writing
 from trouped.storage.maintenance.snapshot import (
     SPARE_BYTES,
@@ -225,7 +226,7 @@ class SnapshotReceiver:
         """Return whether the offered snapshot is already applied or is complete on disk."""
         if announced.index <= self._applied_index():
             return True
-        if not (self._directory / announced.final_name).exists():
+        if not path_exists(self._directory / announced.final_name):
             return False
         # The file is complete and verified, but the process that renamed it may have crashed before
         # it synced the directory.
@@ -413,7 +414,7 @@ class SnapshotReceiver:
         """Fail the transfer and delete its partial file, which can no longer be trusted."""
         self._abandon(incoming)
         self._leftover = None
-        if incoming.path.exists():
+        if path_exists(incoming.path):
             unlink_gradually(incoming.path, self._files)
         self.counts.failed += 1
         self.counts.sender = incoming.sender

@@ -19,6 +19,7 @@ from trouped.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES
 from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
 from trouped.storage.fs.files import OsFiles, sync_ancestors
+from trouped.storage.fs.presence import is_directory
 from trouped.storage.fs.timed_calls import HungError, TimedCalls
 from trouped.storage.fs.write_behind import begin_writing
 
@@ -59,7 +60,7 @@ class DirectoryBucket:
     def _partial_file(self, name: str) -> Iterator[IO[bytes]]:
         self._check_root()
         for folder in (self._root, self._root / PARTIAL, (self._root / name).parent):
-            if not folder.is_dir():
+            if not is_directory(folder):
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
                 sync_ancestors(folder, self._files)
         self._check_root()

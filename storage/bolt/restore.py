@@ -32,6 +32,7 @@ from trouped.storage.db.page_size import choose_page_bytes
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
 from trouped.storage.fs.lineage import extend_lineage
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.write_behind import WriteBehind, descriptor_of
 from trouped.storage.wal.log import Wal
 
@@ -78,7 +79,7 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
     signal leaves only the file CANCELLED, which does the same.
     """
     files = OsFiles()
-    created = [folder for folder in (data_dir, *data_dir.parents) if not folder.exists()]
+    created = [folder for folder in (data_dir, *data_dir.parents) if not path_exists(folder)]
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     unfinished = data_dir / UNFINISHED
     log = wal_dir or unfinished / "wal"
@@ -89,7 +90,7 @@ def restoring(data_dir: Path, founding: NewCluster, wal_dir: Path | None) -> Ite
         (data_dir / CANCELLED).unlink(missing_ok=True)
         yield unfinished
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        own += [] if log.exists() else [log]
+        own += [] if path_exists(log) else [log]
         _make_raft_log(log, founding, files)
         extend_lineage(unfinished, log, files)
         sync_ancestors(log, files)

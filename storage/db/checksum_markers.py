@@ -12,20 +12,21 @@ from pathlib import Path
 from typing import Final
 
 from trouped.storage.fs.files import Files
+from trouped.storage.fs.presence import path_exists
 
 MARKERS: Final = ("snapshot.checksums", f"db.0-{'9' * 20}-journal")
 
 
 def has_markers(directory: Path) -> bool:
     """Return whether both markers exist."""
-    return all((directory / name).exists() for name in MARKERS)
+    return all(path_exists(directory / name) for name in MARKERS)
 
 
 def mark_checksums(directory: Path, files: Files, *, current: bool) -> None:
     """Durably record whether the checksums are current. Raises OSError."""
     for path in (directory / name for name in MARKERS):
-        if current and not path.exists():
+        if current and not path_exists(path):
             files.close(files.create(path))
-        elif path.exists() and not current:
+        elif path_exists(path) and not current:
             files.unlink(path)
     files.sync_directory(directory)

@@ -37,6 +37,7 @@ from trouped.storage.fs.claims import check_claims
 from trouped.storage.fs.factory import default_files, default_vfs
 from trouped.storage.fs.files import Files, sync_ancestors, write_durably
 from trouped.storage.fs.long_paths import LongPathError, sqlite_path
+from trouped.storage.fs.presence import path_exists
 
 SQLITE_VERSION_MIN: Final = (3, 51, 3)
 CURRENT: Final = "CURRENT"
@@ -125,7 +126,7 @@ def is_database_name(name: str) -> bool:
 @external
 def exists(directory: Path) -> bool:
     """Return whether there is a database to open."""
-    return (directory / CURRENT).exists()
+    return path_exists(directory / CURRENT)
 
 
 @creates_files
@@ -139,7 +140,7 @@ def create(directory: Path, files: Files | None = None, page_bytes: int | None =
     check_sqlite(apsw.sqlite_lib_version())
     files = files or default_files()
     assert not exists(directory), f"{directory} holds a database"
-    if not directory.exists():
+    if not path_exists(directory):
         files.make_directory(directory)
     sync_ancestors(directory, files)
     for name in files.list(directory):
@@ -178,7 +179,7 @@ def open_installed(directory: Path, term: int, index: int) -> apsw.Connection:
     `index`.
     """
     path = directory / snapshot_name(term, index)
-    if not path.exists():
+    if not path_exists(path):
         raise DatabaseError(f"the log says that {path} was installed, but it does not exist")
     connection = _open_writer(path)
     ((found),) = connection.execute("SELECT applied_index, applied_term FROM progress").fetchall()
@@ -290,7 +291,7 @@ def open_rewrite(path: Path, source: Path, page_bytes: int) -> apsw.Connection:
         except BaseException:
             connection.close(force=True)
             raise
-        if path.exists():
+        if path_exists(path):
             return connection
         connection.close()  # the file was purged before it was locked
 

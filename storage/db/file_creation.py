@@ -13,6 +13,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 import apsw
 
 from trouped.storage.fs.inodes import lacks_inodes
+from trouped.storage.fs.presence import is_directory
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,9 +27,9 @@ def creates_files(function: Callable[Concatenate[Path, P], T]) -> Callable[Conca
         try:
             return function(path, *args, **kwargs)
         except Exception as error:
-            directory = path if path.is_dir() else path.parent
+            directory = path if is_directory(path) else path.parent
             cannot_open = isinstance(error.__cause__ or error, apsw.CantOpenError)
-            if cannot_open and directory.is_dir() and lacks_inodes(directory):
+            if cannot_open and is_directory(directory) and lacks_inodes(directory):
                 raise apsw.FullError(f"the volume of {directory} is out of inodes") from error
             raise
 

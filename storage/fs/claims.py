@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.presence import path_exists
 
 CLAIMS_VARIABLE: Final = "TROUPED_CLAIMED_DIRECTORIES"
 DELETED_EXIT_CODE: Final = 66  # EX_NOINPUT
@@ -39,7 +40,7 @@ class DeletedError(OSError):
 
 def claim(directory: Path) -> None:
     """Claim a directory for the life of this process, creating it if needed. Raises OSError."""
-    if not directory.exists():
+    if not path_exists(directory):
         default_files().make_directory(directory)
     # The descriptor stays open, so that no other directory can get this inode number.
     found = os.fstat(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))

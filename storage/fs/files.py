@@ -18,6 +18,7 @@ from typing import Protocol
 
 from trouped.environment import env
 from trouped.storage.fs.inodes import lacks_inodes
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.read_ahead import begin_reading
 
 FAULT_VARIABLE = "TROUPED_FAULT_IO"
@@ -224,7 +225,7 @@ class OsFiles:
 def write_durably(path: Path, data: bytes, files: Files) -> None:
     """Atomically and durably create or replace a small file."""
     partial = path.with_name(path.name + ".new")
-    if partial.exists():
+    if path_exists(partial):
         files.unlink(partial)
     descriptor = files.create(partial)
     try:

@@ -20,6 +20,7 @@ from trouped.base.records import frozen
 from trouped.policy.egress import Marker
 from trouped.storage.fs.failures import DAMAGE_MANUAL, DivergedError, describe_damage, is_damage
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.presence import path_exists
 
 QUARANTINE_EXIT_CODE: Final = 65  # EX_DATAERR
 """The exit code of an actor that has found wrong data. The member exits with STORAGE_EXIT_CODE."""
@@ -64,7 +65,7 @@ class Quarantine:
 
     def write(self) -> None:
         """Write the record, unless it exists with an earlier reason. Raises OSError."""
-        if not self.path.exists():
+        if not path_exists(self.path):
             self.path.write_text(f"{self.reason}\n", "utf-8", errors="replace")
 
     def sync(self) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 from trouped.storage.db.table_sums import keeps_sums, stored_sums
 from trouped.storage.fs.checksum_vfs import wrong_checksums
 from trouped.storage.fs.files import Files, write_durably
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.integrity.pages import Pages
 from trouped.storage.integrity.sqlite_wal import open_stopped
 from trouped.storage.integrity.verification import verify_database
@@ -30,7 +31,7 @@ _ROOTS: Final = "SELECT rootpage FROM sqlite_schema WHERE name IN ('progress', '
 def update_stale_checksums(path: Path, files: Files, note_progress: Callable[[], None]) -> bool:
     """Update a database's checksums if an older release has written to it; return whether so."""
     unfinished = path.with_name(f"{path.name}.updating")  # the update destroys the evidence
-    if not (unfinished.exists() or _was_written_without_checksums(path, files)):
+    if not (path_exists(unfinished) or _was_written_without_checksums(path, files)):
         return False
     verify_database(path, note_progress, page_checksums=False)
     write_durably(unfinished, b"", files)

@@ -18,6 +18,7 @@ from trouped.storage.db.database import CURRENT, FIRST_FILE, exists, generation
 from trouped.storage.fs.checksum_vfs import can_checksum
 from trouped.storage.fs.failures import UNUSABLE, describe_damage, is_damage
 from trouped.storage.fs.identity import file_identity
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.integrity.pages import Pages
 from trouped.storage.integrity.sqlite_wal import (
     applied_index,
@@ -51,7 +52,7 @@ def find_doubt(directory: Path) -> str:
 
 def _doubt_about(path: Path) -> str:
     record = recorded_checkpoint(path.parent)
-    if not path.exists():
+    if not path_exists(path):
         return f"{CURRENT} names {path.name!r}, a missing file"
     if record is None or (can_checksum() and not has_markers(path.parent)):
         return "the files have been copied, or used by an older release"

@@ -43,6 +43,7 @@ from trouped.storage.db.store import SqliteStore, load_members
 from trouped.storage.fs.checksum_vfs import can_checksum
 from trouped.storage.fs.failures import UNUSABLE, describe_damage, is_damage
 from trouped.storage.fs.files import Files, scaled
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.integrity.older_releases import update_stale_checksums
 from trouped.storage.integrity.sqlite_wal import claimed_index, open_stopped
 from trouped.storage.integrity.verification import verify_database
@@ -112,13 +113,13 @@ class Settling:
                 return
             current = self._directory / generation(self._directory)
             received = current.with_name(snapshot_name(wal.snapshot.term, wal.snapshot.index))
-            is_behind = index < wal.snapshot.index and not received.exists()
+            is_behind = index < wal.snapshot.index and not path_exists(received)
             # If a whole database does not fit, the flags may be wrong. The raft node says so.
             if is_behind and _can_continue(wal, index) and _has_member(current, member_id):
                 self._apply_log(wal)
 
     def _verify_file(self, path: Path) -> int:
-        may_be_stale = path.exists() and not has_markers(self._directory)
+        may_be_stale = path_exists(path) and not has_markers(self._directory)
         if may_be_stale and update_stale_checksums(path, self._files, self._note_progress):
             self._warn(f"updated the page checksums of {path.name}, which an older release wrote")
         return verify_database(path, self._note_progress)
@@ -159,7 +160,7 @@ class Settling:
 
     def _set_aside(self, kept: set[str], damage: str) -> None:
         places = (self._directory.with_name(f"{MISMATCHED}{number}") for number in count(1))
-        target = next(place for place in places if not place.exists())
+        target = next(place for place in places if not path_exists(place))
         self._warn(f"repairing the database ({damage}); the replaced files are in {target}")
         self._files.make_directory(target)
         self._files.sync_directory(target.parent)

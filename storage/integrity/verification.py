@@ -13,6 +13,7 @@ from typing import Final
 from trouped.storage.db.database import DamagedDatabaseError
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.table_sums import check_sums
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.integrity.cross_checks import check_all, check_revision
 from trouped.storage.integrity.pages import Pages
 from trouped.storage.integrity.sqlite_wal import applied_index, check_sqlite_wal, open_stopped
@@ -33,7 +34,7 @@ def verify_database(
 
     Only pages in use are read, and from the disk, since the page cache may hide damage.
     """
-    if not path.exists():
+    if not path_exists(path):
         raise DamagedDatabaseError(f"{path} is missing")
     with path.open("rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

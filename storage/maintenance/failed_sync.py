@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.storage.fs.files import Files
+from trouped.storage.fs.presence import path_exists
 
 MARKER: Final = "sync-failed"
 """The name of the marker file, whose presence means that a sync has failed.
@@ -40,7 +41,7 @@ def rewrite_sqlite_wal(directory: Path, files: Files) -> bool:
     Returns whether the marker existed. No process may have the database open, because its -wal file
     is replaced. Raises OSError.
     """
-    if not (directory / MARKER).exists():
+    if not path_exists(directory / MARKER):
         return False
     for name in files.list(directory):
         if name.endswith("-wal"):
@@ -52,7 +53,7 @@ def rewrite_sqlite_wal(directory: Path, files: Files) -> bool:
 
 def _replace(path: Path, files: Files) -> None:
     copy = path.with_name(path.name + ".new")
-    if copy.exists():  # left by an interrupted start
+    if path_exists(copy):  # left by an interrupted start
         files.unlink(copy)
     source, target = files.open(path), files.create(copy)
     try:

@@ -42,6 +42,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import load_conf_state
 from trouped.storage.fs.checksum_vfs import can_checksum
 from trouped.storage.fs.files import Files
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.integrity.pages import Pages
 
 STEP_BYTES: Final = 1 << 20
@@ -183,7 +184,7 @@ def publish(directory: Path, announced: Announced, files: Files) -> Path:
     Raises OSError, in which case no file has the final name.
     """
     partial, final = directory / announced.partial_name, directory / announced.final_name
-    assert not final.exists(), f"{final} exists: it may be in use"
+    assert not path_exists(final), f"{final} exists: it may be in use"
     for suffix in ("-wal", "-shm", "-journal"):  # SQLite would apply stale ones to this file
         _remove(directory / (announced.final_name + suffix), files)
     descriptor = files.open(partial)
@@ -216,5 +217,5 @@ def sort_leftovers(directory: Path, files: Files) -> Announced | None:
 
 
 def _remove(path: Path, files: Files) -> None:
-    if path.exists():
+    if path_exists(path):
         files.unlink(path)

@@ -23,6 +23,7 @@ from trouped.storage.db.checksum_markers import MARKERS
 from trouped.storage.db.database import generation, parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.maintenance.kept_databases import kept
 
 # Where SQLite takes shared locks on a database file (its file format, "pending byte").
@@ -101,7 +102,7 @@ def _remove_unused(
         if not os.fstat(descriptor).st_nlink or name == generation(directory):
             return False  # a rewrite has just failed or finished
         for suffix in SIDECAR_SUFFIXES:  # these go first: a WAL must never outlive its database
-            if (directory / (name + suffix)).exists():
+            if path_exists(directory / (name + suffix)):
                 unlink(directory / (name + suffix))
         unlink(directory / name)
     finally:

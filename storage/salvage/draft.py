@@ -10,6 +10,7 @@ from typing import Final
 from trouped.kv.migration.state import FORCE_BUMP
 from trouped.kv.store import NO_ROW, SUB_BITS, HistoryRow, Progress, Row, row_id
 from trouped.storage.bolt.dump import load_blanks
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.salvage.report import Fate, Report
 from trouped.storage.salvage.scratch import open_scratch_store
 
@@ -61,7 +62,7 @@ class Draft:
         """Remove the draft's files, if it still has them."""
         self.store.close()
         self.report.close()
-        if self._folder.exists():
+        if path_exists(self._folder):
             shutil.rmtree(self._folder)
 
     def add_rows(self, rows: Iterable[Row]) -> None:

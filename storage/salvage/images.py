@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from trouped.storage.db.database import CURRENT
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.salvage.btree import Cell, Walk
 from trouped.storage.salvage.pages import MAGIC, Pages, find_layout, read_frames
 from trouped.storage.salvage.scratch import Meter
@@ -125,7 +126,7 @@ def is_database(path: Path) -> bool:
     """Return whether a file is a member's database, by its header or else by its place."""
     if not os.access(path, os.R_OK):
         return False
-    if DATABASE_NAME.fullmatch(path.name) and path.with_name(CURRENT).exists():
+    if DATABASE_NAME.fullmatch(path.name) and path_exists(path.with_name(CURRENT)):
         return True
     with opened(path) as file:
         return _is_ours(file.read(_APPLICATION_AT.stop, 0))

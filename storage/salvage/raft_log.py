@@ -15,6 +15,7 @@ from trouped.kv.batch import Op
 from trouped.kv.batch import decode_batch as decode_requests
 from trouped.raft.state import Entry, EntryType
 from trouped.storage.db.schema import signed
+from trouped.storage.fs.presence import is_directory
 from trouped.storage.salvage.scratch import Meter, open_scratch
 from trouped.storage.salvage.sources import SalvageError, read_file
 from trouped.storage.wal.record import (
@@ -120,7 +121,7 @@ class RaftLog:
 
     def read(self, directory: Path, meter: Meter) -> None:
         """Index the segments in a directory."""
-        names = sorted(os.listdir(directory)) if directory.is_dir() else []
+        names = sorted(os.listdir(directory)) if is_directory(directory) else []
         files = [
             (int(found[1], 16), directory / name)
             for name in names

@@ -21,6 +21,7 @@ from trouped.storage.bolt.dump import exporting
 from trouped.storage.db.migration import load_migration
 from trouped.storage.db.schema import V2_EXISTS
 from trouped.storage.db.store import AUTH, load_alarms, meta
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.salvage.access import describe_users, doubt_users, stored_auth_state
 from trouped.storage.salvage.base_state import BaseState
 from trouped.storage.salvage.draft import Draft
@@ -213,7 +214,7 @@ class _Rescue:
             )
             draft.may_reuse_revisions |= log.has_damaged_end and log.last_index >= self._last_index
         for name, reason in _MARKERS.items():
-            if (self._sources.member_dir / name).exists():
+            if path_exists(self._sources.member_dir / name):
                 report.limits.append(f"any key may be wrong or missing: {reason}")
         if load_migration(store).is_loading:
             report.doubt_all_keys("a live migration had not finished copying its source")

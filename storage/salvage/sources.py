@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from trouped.storage.db.database import CURRENT
 from trouped.storage.fs.failures import is_failed_read
+from trouped.storage.fs.presence import is_directory, is_file
 
 SECTOR_BYTES: Final = 4096
 DATABASE_NAME: Final = re.compile(r"(db\.\d+-\d+)(-wal)?")
@@ -33,12 +34,12 @@ class Sources(NamedTuple):
 
 def find_sources(directory: Path, wal_dir: Path | None = None) -> Sources:
     """Find the files in a data directory, a set-aside one, or a directory of database files."""
-    member_dir = directory / "member" if (directory / "member").is_dir() else directory
-    folder = member_dir / "db" if (member_dir / "db").is_dir() else member_dir
+    member_dir = directory / "member" if is_directory(directory / "member") else directory
+    folder = member_dir / "db" if is_directory(member_dir / "db") else member_dir
     names = {found[1] for name in os.listdir(folder) if (found := DATABASE_NAME.fullmatch(name))}
     current = read_file(folder / CURRENT).decode(errors="replace").strip()
     ordered = sorted(names, key=lambda name: (name != current, name))
-    if wal_dir is not None and not wal_dir.is_dir():
+    if wal_dir is not None and not is_directory(wal_dir):
         raise SalvageError(f'wal-dir "{wal_dir}" is not a directory')
     return Sources(member_dir, [folder / name for name in ordered], wal_dir or member_dir / "wal")
 
@@ -90,7 +91,7 @@ class SourceFile(NamedTuple):
 @contextmanager
 def opened(path: Path) -> Iterator[SourceFile]:
     """Open a file that may be missing."""
-    if not path.is_file():
+    if not is_file(path):
         yield SourceFile()
         return
     with path.open("rb", buffering=0) as file:

@@ -45,6 +45,7 @@ from trouped.net.go_syntax import SECOND
 from trouped.net.listen import BoundSocket, bind_urls
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
+from trouped.storage.fs.presence import is_directory
 from trouped.supervisor.faults.injection import DISK_FILE, SupervisorFaults
 from trouped.supervisor.isolate import actor_classes, patterns, stub_client
 from trouped.supervisor.isolate.configuration import configured, spec_named, specs_of
@@ -676,7 +677,7 @@ class IsolatedActor(Running):
 
 def copy_data_dir(source: Path, target: Path) -> None:
     """Copy an unused data directory. Raises StartError if a member holds its lock."""
-    if not (source / "member").is_dir():
+    if not is_directory(source / "member"):
         raise StartError(f'no data directory "{source}": it has no member subdirectory')
     descriptor = lock_data_dir(source)
     try:

@@ -22,6 +22,7 @@ from typing import Final, Self
 
 from trouped.base.image import TEMPORARY_DATA
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.storage.fs.presence import is_file, path_exists
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.ports import free_port
 from trouped.supervisor.local.processes import alive, process_tree, signal_all, title
@@ -43,7 +44,7 @@ class MemberError(Exception):
 def installed_binary() -> str:
     """Return the path of the `trouped` program that was installed with this code."""
     running = Path(sys.argv[0])
-    if running.name in ("trouped", "troupectl") and running.with_name("trouped").is_file():
+    if running.name in ("trouped", "troupectl") and is_file(running.with_name("trouped")):
         return str(running.with_name("trouped").absolute())  # such as after `pip install --user`
     return str(Path(sys.executable).with_name("trouped"))
 
@@ -109,7 +110,7 @@ class LocalMember(Running):
     @property
     def log(self) -> str:
         """The member's log so far, without an incomplete last line."""
-        text = self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+        text = self.log_path.read_text(errors="replace") if path_exists(self.log_path) else ""
         return text[: text.rfind("\n") + 1]
 
     def command(self) -> list[str]:
@@ -147,7 +148,7 @@ class LocalMember(Running):
     def start(self, timeout: float = READY_SECONDS) -> Self:
         """Start the member and wait until it serves. Raises MemberError."""
         for _ in range(STARTS_MAX):
-            fresh = not self.data_dir.exists()
+            fresh = not path_exists(self.data_dir)
             self.spawn()
             try:
                 self.wait_ready(timeout)

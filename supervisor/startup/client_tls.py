@@ -25,6 +25,7 @@ from trouped.net.tls.certificates import (
     new_context,
 )
 from trouped.net.urls import is_ip, split_host_port
+from trouped.storage.fs.presence import path_exists
 from trouped.supervisor.config.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ def own_certificate(
     if not years:
         text = "selfSignedCertValidity is invalid,it should be greater than 0"
         raise ConfigError(text, level="fatal", msg=f"failed to get {role} self-signed certs")
-    if not (key.exists() and _is_valid(cert)):
+    if not (path_exists(key) and _is_valid(cert)):
         until = datetime.now(UTC) + timedelta(days=365 * min(years, YEARS_MAX))
         msg = "automatically generate certificates"
         sink.log("warn", msg, **{"certificate-validity-bound-not-after": until.isoformat()})

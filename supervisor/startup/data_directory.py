@@ -24,6 +24,7 @@ from trouped.base.start_error import StartError
 from trouped.storage.bolt.unfinished import unfinished_restore
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.maintenance.failed_sync import rewrite_sqlite_wal
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.image import root_image_advice
@@ -77,7 +78,7 @@ def check_data_dir(data_dir: str | Path) -> None:
     member = directory / "member"
     try:
         os.scandir(directory).close()
-        is_etcds = (member / "snap" / "db").exists() and not (member / "db").exists()
+        is_etcds = path_exists(member / "snap" / "db") and not path_exists(member / "db")
     except FileNotFoundError:
         return
     except OSError as error:

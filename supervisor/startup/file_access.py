@@ -8,6 +8,7 @@ from typing import Final
 
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
+from trouped.storage.fs.presence import is_directory, path_exists
 from trouped.supervisor.image import root_image_advice
 
 DISPOSABLE: Final = (
@@ -25,12 +26,12 @@ def check_access(member_dir: Path, wal_dir: Path, sink: LogSink) -> None:
             sink.log("warn", "deleted a hint file that this user cannot use", path=str(path))
     database = member_dir / "db"
     for path in (database, wal_dir, *database.glob("db.*"), *wal_dir.glob("*.wal")):
-        if not _is_usable(path) and (path.is_dir() or path.stat().st_size):
+        if not _is_usable(path) and (is_directory(path) or path.stat().st_size):
             raise start_error(PermissionError(0, "Permission denied", str(path)))
 
 
 def _is_usable(path: Path) -> bool:
-    return not path.exists() or os.access(path, os.R_OK | os.W_OK, effective_ids=True)
+    return not path_exists(path) or os.access(path, os.R_OK | os.W_OK, effective_ids=True)
 
 
 def start_error(error: OSError) -> StartError:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from trouped.base.start_error import StartError
 from trouped.storage.fs.inodes import START_INODES, lacks_inodes
+from trouped.storage.fs.presence import is_directory
 
 
 def check_inodes(database: Path, raft_log: Path) -> None:
@@ -16,6 +17,6 @@ def check_inodes(database: Path, raft_log: Path) -> None:
     if any(database.glob("*-shm")):
         return
     for directory in (database.absolute(), raft_log.absolute()):
-        existing = next(filter(Path.is_dir, (directory, *directory.parents)))
+        existing = next(filter(is_directory, (directory, *directory.parents)))
         if lacks_inodes(existing, START_INODES):
             raise StartError(f"the volume of {directory} is out of inodes; delete other files")

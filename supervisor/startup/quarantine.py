@@ -9,6 +9,7 @@ from typing import Final
 from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.storage.fs.claims import CLAIMS_VARIABLE
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.fs.quarantine import Cause, Quarantine, recorded_quarantine
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.data_check import is_whole
@@ -28,7 +29,7 @@ def is_quarantined(config: Config) -> bool:
         if found and found.cause is Cause.DIVERGED and not config.state_hash_check:
             found.path.unlink()
             found = None
-        return found is not None or (config.member_dir / REPLACING).exists()
+        return found is not None or path_exists(config.member_dir / REPLACING)
     except OSError as error:
         raise StartError(f'cannot use data dir "{config.data_dir}": {error}') from None
 
@@ -38,7 +39,7 @@ def lift_if_whole(config: Config, sink: LogSink) -> bool:
 
     A process does this only once, so a fault that the verification misses causes no endless loop.
     """
-    if os.environ.pop(HAS_LIFTED, "") or (config.member_dir / REPLACING).exists():
+    if os.environ.pop(HAS_LIFTED, "") or path_exists(config.member_dir / REPLACING):
         return False
     try:
         found = recorded_quarantine(config.member_dir)

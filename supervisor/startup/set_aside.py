@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.storage.fs.files import Files, write_durably
+from trouped.storage.fs.presence import is_file, path_exists
 from trouped.storage.maintenance.snapshot import SPARE_BYTES
 from trouped.supervisor.startup.byte_sizes import format_bytes
 
@@ -40,7 +41,7 @@ class SetAside:
     @property
     def has_begun(self) -> bool:
         """Whether a replacement has begun and is not finished."""
-        return self._marker.exists()
+        return path_exists(self._marker)
 
     def obstacle(self) -> str:
         """Return why no further copy may be set aside, or "" if one may."""
@@ -61,7 +62,7 @@ class SetAside:
         self._move([path for path in self._member_dir.iterdir() if self._is_data(path)], target)
         for released in self._wal_dir.glob("*.free"):  # possibly gigabytes, which no start needs
             self._files.unlink(released)
-        raft_log = [path for path in self._wal_dir.glob("*") if path.is_file()]
+        raft_log = [path for path in self._wal_dir.glob("*") if is_file(path)]
         try:
             self._move(raft_log, target / "wal")
         except OSError as error:
@@ -85,12 +86,12 @@ class SetAside:
         return path.name != "wal" and not self._wal_dir.resolve().is_relative_to(path.resolve())
 
     def _move(self, paths: list[Path], target: Path) -> None:
-        if not target.exists():
+        if not path_exists(target):
             self._files.make_directory(target)
         self._files.sync_directory(target.parent)
         for path in paths:
-            if not (target / path.name).exists():  # else an interrupted join has written `path`
+            if not path_exists(target / path.name):  # else an interrupted join has written `path`
                 self._files.rename(path, target / path.name)
         for directory in (target, self._member_dir, self._wal_dir):
-            if directory.exists():
+            if path_exists(directory):
                 self._files.sync_directory(directory)

@@ -29,6 +29,7 @@ from trouped.faults import injector
 from trouped.observe import crash, edges, events, explain, peek, peers, recorder, state, tap, top
 from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError
 from trouped.observe.tree import ask_supervisor, tree
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.peers.zeromq.keygen import generate_keys
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ def show_events(arguments: Arguments) -> None:
         print_result(arguments, found, *map(events.line, found))
         return
     with local_member(arguments) as view, events.EventReader(view) as reader:
-        while (view.run_dir / SHM_FILE).exists():
+        while path_exists(view.run_dir / SHM_FILE):
             for event in reader.read() or ():
                 print_result(arguments, event, events.line(event))
                 sys.stdout.flush()

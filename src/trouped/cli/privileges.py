@@ -17,6 +17,7 @@ import pwd
 import stat
 from pathlib import Path
 
+from trouped.storage.fs.presence import is_file, path_exists
 from trouped.transport.local.run_directory import (
     POINTER,
     ROOT_FILE,
@@ -33,11 +34,11 @@ def enter_run_directory(data_dir: str, run_dir: str) -> Path:
     """
     try:
         data_dir = data_dir or os.environ.get("ETCD_DATA_DIR", "")
-        if data_dir and not (run_dir and Path(run_dir, ROOT_FILE).exists()):
+        if data_dir and not (run_dir and path_exists(Path(run_dir, ROOT_FILE))):
             data_dir = str(become_data_owner(Path(data_dir)))
         elif os.path.lexists(run_dir):
             run_dir = str(become_owner(Path(run_dir)))
-        if run_dir and Path(run_dir, ROOT_FILE).is_file():
+        if run_dir and is_file(Path(run_dir, ROOT_FILE)):
             return become_owner(Path(run_dir))
         return become_owner(find_run_directory(data_dir, os.environ, run_dir))
     except OSError as error:

@@ -23,6 +23,7 @@ from typing import Final
 
 from trouped.base.records import frozen
 from trouped.daemon.log_outlet import Outlet, open_for_append
+from trouped.storage.fs.presence import path_exists
 
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MEGABYTES: Final = 100
@@ -117,7 +118,7 @@ class RotatingOutlet(Outlet):
             now = datetime.now(None if self._rotation.local_time else UTC)
             path = self._path
             name = path.with_name(f"{path.stem}-{now.strftime(_FORMAT)[:-3]}{path.suffix}")
-            if not (name.exists() or name.with_name(name.name + GZIP_SUFFIX).exists()):
+            if not (path_exists(name) or path_exists(name.with_name(name.name + GZIP_SUFFIX))):
                 return name
             time.sleep(0.001)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from trouped.faults.clients.rules import Rules
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local import fault_ledger
 from trouped.transport.local.run_directory import KEY_FILE
 
@@ -41,7 +42,7 @@ def listing(view: MemberView) -> dict[str, list[dict[str, Any]]]:
 
 def all_records(view: MemberView) -> list[fault_ledger.Record]:
     """Return the records of active and ended faults, oldest first. Raises ObserveError."""
-    if not (view.run_dir / KEY_FILE).exists():
+    if not path_exists(view.run_dir / KEY_FILE):
         return []
     try:
         rules = Rules(view.run_dir).records()  # first, because an ended rule moves to the ledger

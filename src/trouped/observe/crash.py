@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from trouped.base.detail import Detail
 from trouped.observe.member_view import MemberView, ObserveError
+from trouped.storage.fs.presence import is_directory
 
 CRASH_DIRECTORY: Final = Path("member") / "crash"
 SUFFIX: Final = ".json"
@@ -28,7 +29,7 @@ def crash_directory(data_dir: Path) -> Path:
 
 def names(directory: Path) -> list[str]:
     """Return the names of the reports in a directory, oldest first."""
-    if not directory.is_dir():
+    if not is_directory(directory):
         return []
     return sorted(path.stem for path in directory.glob(f"*{SUFFIX}"))
 

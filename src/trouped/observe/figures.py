@@ -31,6 +31,7 @@ from trouped.observe.member_view import (
 )
 from trouped.observe.peek import ask_actor
 from trouped.observe.vitals import vitals
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.run_directory import KEY_FILE
 from trouped.transport.shm.table import Cell
 
@@ -114,7 +115,7 @@ class Figures:
         ]
         tree = self._ask_supervisor(before, now)
         writes = max(0, view.applier("requests") - before.view.applier("requests"))
-        faults_enabled = (view.run_dir / KEY_FILE).exists()
+        faults_enabled = path_exists(view.run_dir / KEY_FILE)
         links = peers.rows(peers.samples(view), peers.samples(before.view), seconds)
         figures = {
             "version": view.info["version"],

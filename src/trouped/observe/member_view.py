@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.base.records import frozen
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.run_directory import INFO_FILE as INFO_FILE
 from trouped.transport.local.run_directory import SHM_FILE as SHM_FILE
 from trouped.transport.shm import latency
@@ -132,7 +133,7 @@ class MemberView:
 
     def check_run_directory(self) -> None:
         """Raise ObserveError if the member runs, but the files that its actors need are gone."""
-        is_whole = all((self.run_dir / name).exists() for name in (INFO_FILE, SHM_FILE))
+        is_whole = all(path_exists(self.run_dir / name) for name in (INFO_FILE, SHM_FILE))
         if not is_whole and self.shm.get("root", Cell.STATE) == State.RUNNING:
             raise ObserveError(f"{self.run_dir}: {RUN_DIRECTORY_LOST}")
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.supervisor.toys import eventually
+from trouped.daemon import log_rotation
 from trouped.daemon.log_outlet import open_for_append
 from trouped.daemon.log_rotation import MEGABYTE, RotatingOutlet, Rotation
 from trouped.daemon.log_sink import LogSink
@@ -123,7 +124,7 @@ def test_logging_continues_if_rotation_fails(
     monkeypatch.setattr(threading.Thread, "start", no_thread)
     assert log.put(b"1" * 900)
     assert log.put(b"2" * 900)
-    monkeypatch.setattr(Path, "exists", refuse)
+    monkeypatch.setattr(log_rotation, "path_exists", refuse)
     monkeypatch.setattr(Path, "iterdir", refuse)
 
     assert log.put(b"3" * 900)

@@ -19,6 +19,7 @@ from trouped.cli.command_table import ETCDCTL_COMMANDS
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.pflag import Option, OptionError, scan
 from trouped.cli.shared_flags import ADDRESSES
+from trouped.storage.fs.presence import is_file
 
 NOT_FOUND: Final = 127
 TRIED_VARIABLE: Final = "TROUPED_ETCDCTL_TRIED"
@@ -78,7 +79,7 @@ def run_etcdctl(command: str, argv: Sequence[str]) -> NoReturn:
 def _installed() -> Iterator[str]:
     for directory in os.get_exec_path():
         path = Path(directory, "etcdctl").absolute()
-        if os.access(path, os.X_OK) and path.is_file() and not _is_troupectl(path):
+        if os.access(path, os.X_OK) and is_file(path) and not _is_troupectl(path):
             yield str(path)
 
 

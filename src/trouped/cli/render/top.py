@@ -25,6 +25,7 @@ from trouped.observe.member_view import SHM_FILE, MemberView
 from trouped.observe.peek import peek
 from trouped.observe.peers import PeerRates, samples
 from trouped.observe.units import duration, seconds
+from trouped.storage.fs.presence import path_exists
 
 # Columns with higher ranks are omitted first. Ranks below 5 fit into 80 characters.
 COLUMNS: Final = (
@@ -89,7 +90,7 @@ class _Member:
         self._figures: list[Any] = []
 
     def refresh(self) -> bool:
-        if not (self._view.run_dir / SHM_FILE).exists():
+        if not path_exists(self._view.run_dir / SHM_FILE):
             return False
         now, at = top.samples(self._view, memory=True), time.monotonic()
         rows = [top.row(now[name], self._before[name], at - self._began) for name in now]

@@ -48,6 +48,7 @@ from trouped.storage.bolt.restore import make_database, restoring
 from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.queries import Queries
 from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.presence import is_directory, path_exists
 
 PROGRESS_SECONDS: Final = 1.0
 EXPORT_PAGE_KEYS: Final = 100
@@ -64,7 +65,7 @@ def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Argume
         (url,) = arguments.positional
         if ":" not in url:
             url = Path(url).absolute().as_uri()
-        if isinstance(place := parse_url(url), Path) and not place.is_dir():
+        if isinstance(place := parse_url(url), Path) and not is_directory(place):
             raise CommandError(f'there is no backup, because "{place}" is not a directory')
         previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # to clean up
         try:
@@ -304,9 +305,9 @@ def _restore_file(
         raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
     if arguments.flags["output"] == "-" or arguments.flags["output"].endswith("/"):
         raise UsageError("--output needs the name of a file")
-    if path.exists():
+    if path_exists(path):
         raise CommandError(f'output "{path}" exists')
-    if not path.parent.is_dir():
+    if not is_directory(path.parent):
         raise CommandError(f'the directory of output "{path}" does not exist')
     rebuild, earlier = _plan(bucket, arguments, identities, bar)
     with (

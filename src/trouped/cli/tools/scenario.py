@@ -30,6 +30,7 @@ from trouped.scenario.file import read_scenario
 from trouped.scenario.injected import Injected
 from trouped.scenario.plan import Scenario, ScenarioError
 from trouped.scenario.runner import Result, Runner
+from trouped.storage.fs.presence import is_directory, path_exists
 from trouped.supervisor.local.cluster import ClusterError
 
 
@@ -69,10 +70,10 @@ def run(arguments: Arguments) -> int:
 
 
 def _check_destination(destination: Path, scenario: Path) -> None:
-    exists = destination.exists()
+    exists = path_exists(destination)
     if exists and destination.samefile(scenario):
         raise CommandError("the report would overwrite the scenario; choose another --report")
-    if destination.is_dir() or not os.access(
+    if is_directory(destination) or not os.access(
         destination if exists else destination.parent, os.W_OK
     ):
         raise CommandError(f"cannot write the report {destination}; choose another --report")

@@ -35,6 +35,7 @@ from trouped.storage.bolt.restore import NewCluster, make_database, restoring
 from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.bolt.unfinished import CANCELLED, unfinished_restore
 from trouped.storage.db.database import DatabaseError
+from trouped.storage.fs.presence import path_exists
 from trouped.storage.salvage.images import is_database
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.resolver import resolve_host
@@ -149,7 +150,7 @@ def _checked(arguments: Arguments, data_dir: Path) -> Iterator[tuple[BoltFile, F
     """Open a backup, and verify its hash in the background."""
     skips_hash = arguments.flags["skip-hash-check"]
     # TMPDIR may be small or in memory, so an encrypted backup is decrypted on the target's volume.
-    scratch = next(folder for folder in (data_dir, *data_dir.parents) if folder.exists())
+    scratch = next(folder for folder in (data_dir, *data_dir.parents) if path_exists(folder))
     with open_backup(arguments, "open", scratch) as file, ThreadPoolExecutor(1) as pool:
         if not (skips_hash or file.has_sha):
             raise BoltError(NO_HASH)
@@ -237,7 +238,7 @@ def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
         raise ValueError(
             unfinished_restore(data_dir) or f'data-dir "{data_dir}" not empty or could not be read'
         )
-    if wal_dir is not None and wal_dir.exists():
+    if wal_dir is not None and path_exists(wal_dir):
         raise ValueError(f'wal-dir "{wal_dir}" exists')
     if wal_dir is not None and data_dir.resolve().is_relative_to(wal_dir.resolve()):
         raise ValueError(f'wal-dir "{wal_dir}" must not be or contain the data-dir')

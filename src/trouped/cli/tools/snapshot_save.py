@@ -23,6 +23,7 @@ from trouped.net.client.client import Client
 from trouped.net.client.config import ClientConfig
 from trouped.net.client.errors import DEADLINE_EXCEEDED, CallError
 from trouped.storage.archive.encryption import encrypting
+from trouped.storage.fs.presence import is_directory, is_file, path_exists
 
 # The longest wait for data. It is long because a member copies its database before it sends the
 # first byte.
@@ -68,7 +69,7 @@ def _is_special(path: Path) -> bool:
     """Return whether the rename would replace something like /dev/null, /dev/stdout or a pipe."""
     if path.is_symlink() and path.readlink().is_relative_to("/proc"):
         return True  # even if the stream is redirected to a regular file
-    return path.exists() and not (path.is_file() or path.is_dir())
+    return path_exists(path) and not (is_file(path) or is_directory(path))
 
 
 class _Copy:

@@ -23,6 +23,7 @@ from trouped.cli.render.progress import progress_bar
 from trouped.cli.render.space import render_hot, render_usage
 from trouped.observe import hot_counts
 from trouped.observe.hot import hot as hot_of_member
+from trouped.storage.fs.presence import is_file
 from trouped.storage.usage.prefixes import Query, Report
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ def _usage_of_files(arguments: Arguments, query: Query, progress: Progress) -> R
             with local_member(arguments) as view:
                 return database_usage(Path(view.info["data_dir"], "member", "db"), query, progress)
         path = Path(arguments.positional[0])
-        if not path.is_file():
+        if not is_file(path):
             raise CommandError(f"{path} is not a backup file; to select keys, use --prefix")
         return backup_usage(path, query, progress)
 

@@ -18,6 +18,7 @@ from trouped.faults.options import InvalidFaultError
 from trouped.faults.verbs import ALARM_MARKER, CLIENTS
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peek import ask_actor
+from trouped.storage.fs.presence import path_exists
 from trouped.transport.local.run_directory import KEY_FILE
 
 COMMAND: Final = "client-fault"
@@ -48,7 +49,7 @@ def inject(views: Sequence[MemberView], fault: ClientFault) -> dict[str, Any]:
     What concerns the whole cluster, such as a compaction, is done through the first member. Raises
     ObserveError.
     """
-    if not all((view.run_dir / KEY_FILE).exists() for view in views):
+    if not all(path_exists(view.run_dir / KEY_FILE) for view in views):
         raise ObserveError("start the member with --enable-faults")
     if fault.verb == "list":
         return _list(views)
