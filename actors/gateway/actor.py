@@ -24,6 +24,7 @@ from math import inf
 from typing import Any, Final
 
 from trouped.actors.gateway import key_clients
+from trouped.actors.gateway.listeners import DRAIN_SECONDS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.timers import Timers
 from trouped.actors.gateway.wiring import Components, open_database, wire
@@ -132,9 +133,14 @@ class Gateway(LoopActor):
         if local.is_removed():
             local.proposals.stop()
             self.schedule_flush()
-        timeout = self.context.config.request_timeout_seconds
-        drained = self.loop.create_task(self._listeners.shutdown(timeout))
+        drained = self.loop.create_task(self._drain(self._serving))
         drained.add_done_callback(lambda _: self.loop.stop())
+
+    async def _drain(self, serving: Components) -> None:
+        deadline = env.monotonic() + DRAIN_SECONDS
+        await self._listeners.shutdown(self.context.config.request_timeout_seconds)
+        if serving.audit is not None:
+            await serving.audit.drain(deadline)
 
     def _ask_refuse(self, _: dict[str, Any]) -> dict[str, Any]:
         self.loop.call_soon_threadsafe(self._refuse_clients)

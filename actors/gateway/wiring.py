@@ -89,6 +89,7 @@ class Components:
     vitals: GatewayVitals
     client_faults: ClientFaults | None
     request_times: RequestTimes
+    audit: Audit | None
 
 
 def open_database(resources: Resources) -> Reader | None:
@@ -180,6 +181,7 @@ def wire(resources: Resources, reader: Reader, schedule_reads: Callable[[], None
             env.monotonic(),
         ),
         request_times=times,
+        audit=audit,
     )
     resources.listeners.begin(
         actor.loop,

@@ -31,9 +31,10 @@ class AuditLog:
             return
         if not self._lines:
             self._time = timestamp(env.time())
-            self._soon(self._flush)
+            self._soon(self.flush)
         self._lines.append(line_of(entry, self._time))
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Send the lines that have been recorded so far."""
         lines, self._lines = self._lines, []
         self._send(lines)

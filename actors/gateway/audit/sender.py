@@ -8,6 +8,7 @@ a killed gateway had not sent are reported by its successor.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -64,6 +65,11 @@ class Sender:
             self._drop(len(lines))
         if not self._will_retry or len(self._backlog) < SOCKET_BYTES:
             self._pump()
+
+    async def drain(self, deadline: float) -> None:
+        """Wait until the backlog is sent, or until `deadline` on the monotonic clock."""
+        while self._backlog and env.monotonic() < deadline:
+            await asyncio.sleep(RETRY_SECONDS)
 
     def _queue(self, lines: list[str]) -> None:
         self._backlog += "".join(lines).encode()

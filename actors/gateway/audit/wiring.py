@@ -24,7 +24,7 @@ class Audit:
         config, path = actor.context.config, actor.context.run_dir / AUDIT_SOCKET
         sender = Sender(path, actor.shm, actor.name, actor.log, actor.loop.call_later)
         log = AuditLog(PrefixFilter(config.audit_log_prefix), sender.send, actor.loop.call_soon)
-        self._log = log
+        self._log, self._sender = log, sender
         self.requests = RequestAudit(log, guard)
         self.calls = CallAudit(log, guard, by_certificate=config.client_cert_auth)
 
@@ -34,6 +34,11 @@ class Audit:
 
         if resources.slot == 0:
             MembershipAudit(log, members, actor.loop.call_later)
+
+    async def drain(self, deadline: float) -> None:
+        """Send a stopping gateway's last lines. A stalled log is given up at `deadline`."""
+        self._log.flush()
+        await self._sender.drain(deadline)
 
     def root_created(self) -> None:
         """Record what --initial-root-password-file has done, for which no client has asked."""

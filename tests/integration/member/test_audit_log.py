@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import socket
 import struct
 from base64 import b64encode
@@ -371,6 +372,24 @@ def test_a_stalled_log_stalls_no_write_and_every_line_is_accounted_for(tmp_path:
 
     *puts, gap = map(json.loads, received.splitlines())
     assert (gap["lines"], len(puts)) == (count, 600 - count)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_stopping_gateway_sends_its_backlog(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "audit.log")
+    reader = os.open(tmp_path / "audit.log", os.O_RDONLY | os.O_NONBLOCK)
+
+    with open(reader, "rb") as file, start(tmp_path) as member:
+        with Client(member.endpoint) as client:
+            put_long_keys(client, 150)
+        os.kill(member.pid, signal.SIGTERM)
+        eventually(lambda: "shutting down" in member.log, "the shutdown begins")
+        os.set_blocking(reader, True)
+        lines = file.readlines()
+
+    assert [json.loads(line)["operation"] for line in lines] == ["Put"] * 150
+    assert "lines of the audit log" not in member.log
 
 
 @pytest.mark.long
