@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain
+from operator import length_hint
 from typing import Any, Final
 
 ROWS: Final = (32, 8, 7, 6, 5, 4, 3, 2, 1)
@@ -16,6 +17,8 @@ ROWS: Final = (32, 8, 7, 6, 5, 4, 3, 2, 1)
 
 There are only a few sizes, because each size needs its own prepared and cached statement.
 """
+CACHED_BYTES_MAX: Final = 512 << 10
+"""A cached statement keeps a copy of its last values, so one with more than this is not cached."""
 
 
 class BulkInsert:
@@ -38,10 +41,16 @@ class BulkInsert:
         After an error some rows may have been inserted, so the caller must roll back.
         """
         if statement := self._statements.get(len(rows)):
-            execute(statement, list(chain.from_iterable(rows)))
+            _insert(execute, statement, rows)
             return
         start = 0
         for count, statement in self._statements.items():
             while start + count <= len(rows):
-                execute(statement, list(chain.from_iterable(rows[start : start + count])))
+                _insert(execute, statement, rows[start : start + count])
                 start += count
+
+
+def _insert(execute: Callable[..., Any], statement: str, rows: Sequence[Sequence[Any]]) -> None:
+    values = list(chain.from_iterable(rows))
+    size = sum(map(length_hint, values))  # 0 for a number or NULL
+    execute(statement, values, can_cache=size <= CACHED_BYTES_MAX)

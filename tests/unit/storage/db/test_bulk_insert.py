@@ -1,10 +1,15 @@
 """BulkInsert: inserting many rows with few statements."""
 
+import itertools
+
 import apsw
+import pytest
 
 from trouped.storage.db.bulk_insert import BulkInsert
 from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
+
+MIB = 1 << 20
 
 
 def test_any_number_of_rows_arrives_whole_and_in_order():
@@ -34,3 +39,20 @@ def test_large_batches_leave_the_writers_statements_prepared(tmp_path):
     store.close()
 
     assert misses[0] == misses[-1]
+
+
+@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(8, MIB), (MIB, 8)])
+def test_prepared_statements_do_not_keep_large_rows(tmp_path, key_bytes, value_bytes):
+    connection = open_or_create(tmp_path / "db")
+    store, numbers = SqliteStore(connection), itertools.count(1)
+
+    for count in range(1, 9):
+        rows = itertools.islice(numbers, count)
+        history = [(row, row.to_bytes(key_bytes), 0, 1, 1, 0, bytes(value_bytes)) for row in rows]
+        store.begin()
+        store.write(history, {key: (row, 1, 1, 0) for row, key, *_ in history})
+        store.commit()
+    kept = connection.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
+    store.close()
+
+    assert kept < MIB
