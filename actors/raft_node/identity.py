@@ -7,18 +7,24 @@ from pathlib import Path
 import msgpack
 
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.files import scaled
-from trouped.storage.wal.log import SEGMENT_BYTES, Wal
+from trouped.storage.wal.errors import WalCorruptError
+from trouped.storage.wal.record import read_header
+from trouped.storage.wal.segment import SEGMENT_NAME
 
 
 def identity(log: Path) -> tuple[int, int]:
-    """Return (member id, cluster id). No other process may have the Raft log open.
+    """Return (member id, cluster id) from a segment's header. Raises WalCorruptError or OSError.
 
-    Raises any error from opening the Raft log.
+    Opening the log would cut off a bad last record, which the raft node must see to report damage.
     """
-    wal, replay = Wal.open(
-        log, default_files(), segment_bytes=scaled(SEGMENT_BYTES), retain=True, memory_bytes=0
-    )
-    wal.close()
-    member, cluster = msgpack.unpackb(replay.metadata)
-    return member, cluster
+    files = default_files()
+    for name in sorted(filter(SEGMENT_NAME.fullmatch, files.list(log)), reverse=True):
+        descriptor = files.open(log / name)
+        try:
+            header = read_header(files, descriptor)
+        finally:
+            files.close(descriptor)
+        if header is not None:
+            member, cluster = msgpack.unpackb(header.metadata)
+            return member, cluster
+    raise WalCorruptError(log, 0, "bad segment header")

@@ -119,6 +119,8 @@ class Opening:
         self._spare: tuple[Path, int] | None = None
         self._orphans: list[_Found] = []
         self._sync_failed = False
+        self._dropped_bytes = 0
+        """What a last segment held that was removed because its header was torn."""
         self._behind: list[Record] = []
         """Records of the second-to-last segment that the last segment does not prove durable."""
         self._behind_end = 0
@@ -183,7 +185,7 @@ class Opening:
             self._write_in_place(self._found[-2], start, end, end)
         doubted = _since(records, reader.durable)
         self._write_in_place(last, doubted[0].offset, reader.offset, remains_end)
-        cut = remains_end - reader.offset
+        cut = remains_end - reader.offset + self._dropped_bytes
         replay = Replay(
             last.header.metadata,
             state.hard_state,
@@ -242,6 +244,9 @@ class Opening:
         if header is None or header.number != number:
             if number < newest or not self._never_synced(number, descriptor, header):
                 raise WalCorruptError(path, 0, "bad segment header")
+            if header is None:
+                remains = read_remains(self._files, descriptor, 0, sequence=0, seed=None)
+                self._dropped_bytes = remains.end
             self._remove(path, descriptor)
             return
         if self._found and self._found[-1].header.number + 1 != number:

@@ -149,8 +149,9 @@ def test_a_torn_tail_of_the_raft_log_is_truncated(tmp_path: Path) -> None:
             assert client.put(b"after", b"1") > 0
 
 
-def test_a_raft_log_that_lacks_applied_entries_is_refused(tmp_path: Path) -> None:
-    member = Member(tmp_path)
+@pytest.mark.parametrize("checks", ["false", "true"])
+def test_a_raft_log_that_lacks_applied_entries_is_refused(tmp_path: Path, checks: str) -> None:
+    member = Member(tmp_path, flags=[f"--feature-gates=InitialCorruptCheck={checks}"])
     with member:
         with Client(member.endpoint) as client:
             put_all(client, b"lost/", 20)

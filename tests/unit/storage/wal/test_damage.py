@@ -123,6 +123,21 @@ def test_a_bad_header_of_a_segment_in_use_is_reported(tmp_path: Path) -> None:
     assert len(reopen(tmp_path)[1].entries) == 19
 
 
+def test_a_last_segment_with_a_bad_header_and_one_write_counts_as_cut(tmp_path: Path) -> None:
+    """The raft node needs to know: if the database has applied that write, it is damage."""
+    wal, index = create(tmp_path), 0
+    while len(wal.segments) == 1:
+        index += 1
+        fill(wal, index, index + 1)
+    wal.close()
+    overwrite(newest(tmp_path), 50, b"\xee")
+
+    _, replay = reopen(tmp_path)
+
+    assert replay.entries[-1].index == index - 1
+    assert replay.cut_bytes
+
+
 def test_a_missing_segment_is_reported(tmp_path: Path) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 30)
