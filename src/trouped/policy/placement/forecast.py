@@ -20,7 +20,8 @@ HOPELESS_ELECTION_TIMEOUTS: Final = 3
 """No write time counts as longer, since a dead member is equally dead under every leader."""
 UNSERVED_ELECTION_TIMEOUTS: Final = 2
 SERVED_FACTOR: Final = 4
-"""A member counts as served by one leader only if its writes are this much faster there."""
+"""A member counts as served by one leader only if its writes are this much faster there, or
+hopeless under the other."""
 
 
 def typical(seconds: Iterable[float]) -> float:
@@ -59,7 +60,12 @@ class Forecast:
     def rescued(self, new: Seconds, old: Seconds) -> list[int]:
         """Return the members whose writes commit under `new`, but hardly under `old`."""
         limit = self._unserved_seconds
-        return [one for one in old if old[one] >= max(limit, SERVED_FACTOR * new[one])]
+        return [
+            one
+            for one in old
+            if new[one] < limit <= old[one]
+            and old[one] >= min(SERVED_FACTOR * new[one], self.seconds_max)
+        ]
 
     def is_better(self, new: Seconds, old: Seconds, factor: float) -> bool:
         """Return whether `new` serves more members, or as many `factor` times as fast."""
