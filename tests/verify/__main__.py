@@ -48,7 +48,7 @@ class Run:
         self._log = folder / f"{suite.name}.log"
         self._output = 0, self._began  # its size, and when it last grew
         self._patience = SILENT_SECONDS_MAX * max(1, share / effort.SHORT)
-        command = [sys.executable, "-m", "pytest", "-m", "slow", f"-n={suite.workers}"]
+        command = [sys.executable, "-m", "pytest", "-m", suite.marks, f"-n={suite.workers}"]
         # pytest warns of a plugin that another has imported before it is loaded.
         command += [f"-p{plugin.__name__}" for plugin in (effort, repeating, evidence)]
         command += [f"--evidence={self._evidence}", "--showlocals"]

@@ -24,11 +24,13 @@ class Suite:
     """The number of pytest workers, for a suite whose tests mostly wait. It needs `alone`."""
     is_optional: bool = False
     """Whether the check passes if it is skipped, because it tests neither safety nor liveness."""
+    marks: str = "slow and not alone"
+    """Selects its tests in those files."""
 
     def files(self) -> list[Path]:
-        """Return the test modules that match, and that no earlier suite has."""
+        """Return the test modules that match, and that no earlier suite with its marks has."""
         earlier = takewhile(lambda suite: suite is not self, SUITES)
-        taken = {path for suite in earlier for path in suite._matches()}
+        taken = {path for one in earlier if one.marks == self.marks for path in one._matches()}
         return [path for path in dict.fromkeys(self._matches()) if path not in taken]
 
     def _matches(self) -> list[Path]:
@@ -175,6 +177,7 @@ SUITES: Final = (
     Suite(
         "grafana", "Grafana loads the demo's dashboard", "image/test_grafana.py", is_optional=True
     ),
+    Suite("timers", "Tests that race with timers pass", ".", alone=True, marks="slow and alone"),
     Suite("members", "A member's other features work", "member"),
     Suite("others", "Every other slow test passes", "."),
 )

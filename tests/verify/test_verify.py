@@ -33,8 +33,9 @@ def test_it():
 """
 
 
-def test_every_module_is_in_one_suite() -> None:
-    listed = [path for suite in SUITES for path in suite.files()]
+@pytest.mark.parametrize("marks", ["slow and alone", "slow and not alone"])
+def test_every_slow_test_is_in_one_suite(marks: str) -> None:
+    listed = [path for suite in SUITES if suite.marks == marks for path in suite.files()]
 
     assert sorted(listed) == sorted(ROOT.glob("tests/**/test_*.py"))
 
