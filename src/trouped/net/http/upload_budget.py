@@ -90,7 +90,7 @@ class UploadBudget:
     """Grants the steps of uploads, up to `capacity` bytes in each lane.
 
     Uploads that move to the slow lane may fill it to twice the capacity. While `is_congested()` is
-    true, no upload gets its first step.
+    true, no upload gets a step.
     """
 
     def __init__(
@@ -140,7 +140,7 @@ class UploadBudget:
                 if not self._fits(lane, upload):
                     return
                 self._grant(lane, upload)
-        while lane.queues and not self._is_congested():
+        while lane.queues:
             connection = next(reversed(lane.queues) if lane.serves_last else iter(lane.queues))
             queue = lane.queues[connection]
             upload = next(iter(queue))
@@ -154,6 +154,8 @@ class UploadBudget:
             self._grant(lane, upload)
 
     def _fits(self, lane: _Lane, upload: Upload) -> bool:
+        if self._is_congested():
+            return False
         is_oldest = next(iter(lane.admitted), upload) is upload
         return is_oldest or lane.charged + _next_step(upload) <= self._capacity
 

@@ -265,6 +265,22 @@ def test_large_requests_wait_while_the_server_is_congested(connect):
     assert not server.timers
 
 
+def test_later_steps_wait_during_a_congestion_too():
+    """Or the uploads that hold a first step would bring four times the capacity into the queue."""
+    server = Server()
+    upload = Upload(object(), 2500, 100, lambda: None, pytest.fail, server.budget.clock())
+    server.budget.arrived(upload, 100)
+
+    server.is_congested = True
+    server.budget.arrived(upload, 500)
+    server.run(2 * STALL_SECONDS)
+    assert upload.allowed == 500
+
+    server.is_congested = False
+    server.run(2 * POLL_SECONDS)
+    assert upload.allowed == 2500
+
+
 def test_a_step_that_does_not_fit_waits_and_is_not_overtaken():
     budget = Server(capacity=1000).budget
 
