@@ -35,7 +35,7 @@ from trouped.etcdpb import rpc_pb2
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.run_directory import find_run_directory
 
-BUDGETS: Final = {1: {"put": 10_000}, 3: {"put": 22_500, "update": 30_900, "get": 9_500}}
+BUDGETS: Final = {1: {"put": 9_500}, 3: {"put": 22_500, "update": 30_900, "get": 9_500}}
 """The most bytecodes of CPython 3.11 that a request may cost, by number of members and load.
 
 Each is up to 15 % above a measured count. They only guard against regressions, and are no target:
