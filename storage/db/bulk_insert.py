@@ -41,16 +41,12 @@ class BulkInsert:
         After an error some rows may have been inserted, so the caller must roll back.
         """
         if statement := self._statements.get(len(rows)):
-            _insert(execute, statement, rows)
+            values = [*chain.from_iterable(rows)]
+            # The length hint of a number or NULL is 0.
+            execute(statement, values, can_cache=sum(map(length_hint, values)) <= CACHED_BYTES_MAX)
             return
         start = 0
-        for count, statement in self._statements.items():
+        for count in ROWS:
             while start + count <= len(rows):
-                _insert(execute, statement, rows[start : start + count])
+                self.run(execute, rows[start : start + count])
                 start += count
-
-
-def _insert(execute: Callable[..., Any], statement: str, rows: Sequence[Sequence[Any]]) -> None:
-    values = list(chain.from_iterable(rows))
-    size = sum(map(length_hint, values))  # 0 for a number or NULL
-    execute(statement, values, can_cache=size <= CACHED_BYTES_MAX)
