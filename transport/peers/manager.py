@@ -434,15 +434,16 @@ class Peers:
         """Handle a failed attempt to connect to a peer, and resolve the peer's host name again.
 
         If the peer had just closed a working control connection, its process is reported as gone.
+        A timeout does not show that: a full link can drop both a ping and the next attempt.
         """
         link = self.links[member_id]
         link.failures += 1
         if connection is link.connections[0]:
             heard = max(link.heard, self.heard_directly(member_id))
             link.history.connect_failed(env.monotonic() - heard)
-        if connection is link.connections[0] and link.closed_at is not None:
-            link.closed_at = None
-            self.lost.append(member_id)
+            if link.closed_at is not None and not connection.has_timed_out:
+                link.closed_at = None
+                self.lost.append(member_id)
         if connection.target is not None:
             self._resolver.refresh(connection.target.host, env.monotonic())
 

@@ -28,12 +28,6 @@ LIMITS = {
     "thin_forwarded_puts": {"errors": 0, "sent, MB": 3.5},
     "thin_links": {"elections": 0},
 }
-ZEROMQ_LIMITS = LIMITS | {"thin_forwarded_puts": {"errors": 0, "sent, MB": 4.5}}
-"""Without direct links, a connection dialled on a fast link has a liveness timeout of 0.3 s.
-
-If the full link drops its ping, TCP repeats that too late. The member then dials again with longer
-timeouts, and repeats the one put that was in flight.
-"""
 
 
 @pytest.mark.e2e
@@ -47,8 +41,7 @@ def test_a_slow_link_is_not_a_broken_link(scene: str, route: str) -> None:
     line = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()[0]
 
     (figures,) = json.loads(line.removeprefix(scene))
-    limits = (ZEROMQ_LIMITS if ZEROMQ in route else LIMITS)[scene]
-    assert all(figures[name] <= limit for name, limit in limits.items()), figures
+    assert all(figures[name] <= limit for name, limit in LIMITS[scene].items()), figures
 
 
 def test_the_table_shows_timeouts_and_any_errors() -> None:

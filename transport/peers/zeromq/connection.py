@@ -149,6 +149,8 @@ class Connection:
         self.up = False
         self.is_unreachable = False
         """Whether libzmq's last attempt failed before its handshake."""
+        self.has_timed_out = False
+        """Whether the last failed attempt got no answer. libzmq only shows how long it took."""
         self.target: Target | None = None
         self.tries = 0
         self.sent_bytes = 0
@@ -164,7 +166,7 @@ class Connection:
         self._route = route
         self._counter = 0
         self._slack = self._handshake_slack = 1
-        self._up_since = 0.0
+        self._up_since = self._attempt_since = 0.0
         self._full = False
         self._socket: zmq.Socket[bytes] | None = None
         self._monitor: zmq.Socket[bytes] | None = None
@@ -177,7 +179,7 @@ class Connection:
         self._close_socket()
         self._timing = self._timing.at(self.estimate.round_trip_seconds)
         self.target = target
-        self.tries = 0
+        self.tries, self._attempt_since = 0, env.monotonic()
         try:
             self._dial(target)
         except (zmq.ZMQError, OSError) as error:  # from libzmq or the TLS tunnel
@@ -349,6 +351,11 @@ class Connection:
             self._slack = slack
             self._redial()
 
+    def _attempt_failed(self) -> None:
+        took = env.monotonic() - self._attempt_since
+        self.has_timed_out = took > self._timing.silence_seconds / 2
+        self._owner.connection_failed(self)
+
     def _handshake_timed_out(self) -> None:
         if self._handshake_slack < HANDSHAKE_SLACK_MAX:
             self._handshake_slack *= 2
@@ -385,11 +392,11 @@ class Connection:
                     and self._tunnel_route.connect_failures > self._seen_connect_failures
                 ):
                     self._seen_connect_failures = self._tunnel_route.connect_failures
-                    self._owner.connection_failed(self)
+                    self._attempt_failed()
             elif event == zmq.EVENT_CLOSED:
-                self._owner.connection_failed(self)
+                self._attempt_failed()
             else:
-                self.tries += 1
+                self.tries, self._attempt_since = self.tries + 1, env.monotonic()
                 if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value not in DISCONNECT_ERRNOS:
                     self._handshake_timed_out()
 

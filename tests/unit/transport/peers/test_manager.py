@@ -190,6 +190,28 @@ def test_a_peer_whose_port_stays_open_while_its_links_restart_is_not_lost(tmp_pa
         assert world[1].take_unreachable() == [2]
 
 
+def test_a_peer_is_lost_by_a_refused_attempt_but_not_by_an_unanswered_one(tmp_path: Path) -> None:
+    with World(tmp_path, start=[1]) as world, socket.socket() as kept, socket.socket() as filler:
+        address = ("127.0.0.1", int(world.members[1].urls[0].rpartition(":")[2]))
+        kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        kept.bind(address)
+        kept.listen(128)
+        world.start(2, descriptors=(kept.dup().detach(),))
+        world.connect()
+        link = world[1].links[2]
+
+        world.stop(2)
+        kept.listen(0)  # Linux drops each SYN while the backlog is full
+        filler.setblocking(False)
+        filler.connect_ex(address)
+        world.run(lambda: link.connections[0].is_unreachable)
+
+        assert world[1].take_lost() == []
+        kept.close()
+        world.run(lambda: world[1].lost)
+        assert world[1].take_lost() == [2]
+
+
 def test_after_a_blackhole_messages_flow_again(tmp_path: Path, figure: Figure) -> None:
     with World(tmp_path, start=[2]) as world:
         proxy = Proxy(int(world.members[1].urls[0].rpartition(":")[2]))
