@@ -13,6 +13,7 @@ from typing import Final
 from trouped.environment import env
 from trouped.storage.fs.failures import LogMismatchError, is_disk_full
 from trouped.storage.fs.files import Files, write_durably
+from trouped.storage.wal.errors import WalDiskError
 
 LAST_START: Final = "last-start"
 STARTS: Final = "starts"
@@ -39,7 +40,7 @@ def extend_lineage(member_dir: Path, wal_dir: Path, files: Files) -> None:
         write_durably(member_dir / LAST_START, token, files)
     except OSError as error:
         if not is_disk_full(error):
-            raise
+            raise WalDiskError(f"cannot record this start: {error}") from error
 
 
 def _tokens(path: Path) -> list[bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from trouped.storage.fs.failures import LogMismatchError
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.lineage import STARTS, check_lineage, extend_lineage
+from trouped.storage.wal.errors import WalDiskError
 
 
 def started(data: Path) -> Path:
@@ -34,3 +36,15 @@ def test_segments_that_were_moved_without_the_list_still_fit_older_copies(tmp_pa
     (live / "wal" / STARTS).unlink()
 
     check_lineage(copy, started(live) / "wal")
+
+
+def test_a_failed_sync_is_reported_as_a_failed_disk(tmp_path: Path) -> None:
+    class FailingFiles(OsFiles):
+        def fdatasync(self, descriptor: int) -> None:
+            raise OSError(errno.EIO, "Input/output error")
+
+    live = started(tmp_path)
+
+    with pytest.raises(WalDiskError, match="Input/output error"):
+        extend_lineage(live, live / "wal", FailingFiles())
+    check_lineage(live, live / "wal")
