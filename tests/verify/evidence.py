@@ -37,7 +37,7 @@ class Evidence:
             name = str(arguments[0])
             if name.endswith((".log", "/log")) and arguments[2] & os.O_WRONLY:
                 self._logs.add(Path(name).absolute())
-            elif is_prose(name):
+            elif is_prose(name) and not arguments[2] & os.O_WRONLY:  # pytest's cache has a README
                 with (self._folder / PROSE).open("a") as prose:
                     prose.write(os.path.relpath(Path(name).resolve(), self._root) + "\n")
 
