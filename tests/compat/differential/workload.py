@@ -6,7 +6,7 @@ deletes, transactions and compactions collide; revisions are drawn around what w
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
@@ -225,6 +225,7 @@ class Workload:
             return request
         for branch in (request.success, request.failure):
             branch.extend(self._operation(depth) for _ in range(self._few()))
+            _spare_etcd(branch, [])
         return request
 
     def _few(self) -> int:
@@ -258,3 +259,19 @@ class Workload:
         if self.compact_revision < revision <= self.revision:
             self.compact_revision = revision
         return pb.CompactionRequest(revision=revision, physical=self._chance(0.3))
+
+
+def _spare_etcd(branch: Sequence[pb.RequestOp], deleted_from: list[bytes]) -> None:
+    """Let no put keep the value or lease of a key that its transaction may have deleted.
+
+    etcd panics on such a put. It refuses the overlap first, except after a delete without an end.
+    """
+    for operation in branch:
+        delete, put = operation.request_delete_range, operation.request_put
+        if delete.range_end == b"\x00":
+            deleted_from.append(delete.key)
+        elif operation.HasField("request_txn"):
+            _spare_etcd(operation.request_txn.success, deleted_from)
+            _spare_etcd(operation.request_txn.failure, deleted_from)
+        elif operation.HasField("request_put") and any(put.key >= key for key in deleted_from):
+            put.ignore_value = put.ignore_lease = False

@@ -105,6 +105,17 @@ def test_keys_are_attached_detached_and_attached_again(driver: MemoryDriver) -> 
     assert keys(driver, 2) == [b"b", b"c"]
 
 
+def test_a_key_that_its_txn_has_deleted_has_no_lease_to_keep(driver: MemoryDriver) -> None:
+    grant(driver, 1)
+    delete = DeleteRangeRequest(key=b"a", range_end=b"\0")
+    again = PutRequest(key=b"b", value=b"w", ignore_lease=True)  # etcd panics
+    txn = TxnRequest(success=[{"request_delete_range": delete}, {"request_put": again}])
+
+    driver.propose(put(b"b", 1), txn)
+
+    assert keys(driver, 1) == []
+
+
 def test_a_deleted_key_is_detached_and_comes_back_without_its_lease(driver: MemoryDriver) -> None:
     grant(driver, 1)
     driver.propose(put(b"a", 1), DeleteRangeRequest(key=b"a"))
