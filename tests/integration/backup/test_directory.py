@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 import urllib.request
 from datetime import UTC, datetime
@@ -35,6 +36,22 @@ def url(tmp_path):
 @pytest.fixture
 def bucket(tmp_path):
     return DirectoryBucket(tmp_path / "archive")
+
+
+def stop_uploads(cluster, partial):
+    """Replace the folder of partial files with a file, so that no object can be written."""
+
+    def is_replaced():
+        try:
+            partial.rmdir()
+            partial.touch(exist_ok=False)
+        except OSError as error:
+            if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
+                raise
+            return False  # an upload is using the folder, or has created it again
+        return True
+
+    cluster.wait_for(is_replaced, "a pause between uploads")
 
 
 def metric(member, name):
@@ -84,8 +101,7 @@ def test_compaction_during_an_outage_starts_a_new_chain(tmp_path, url, bucket, k
         client = cluster.client(member)
         wait_archived(cluster, bucket)
         partial = tmp_path / "archive/partial"
-        partial.rmdir()
-        partial.touch()  # no object can be written
+        stop_uploads(cluster, partial)
         revision = max(client.put(b"k", b"v") for _ in range(3))
         client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
         cluster.wait_for(lambda: metric(member, "lag_seconds") > 2, "lag")
@@ -115,8 +131,7 @@ def test_started_copy_is_refused_and_the_lag_survives_a_restart(tmp_path, url, b
         exported = troupectl("backup", "export", url, *keys.reader_flags)
         assert exported.stdout.split() == ["production", "shared"]
 
-        shutil.rmtree(tmp_path / "archive/partial")
-        (tmp_path / "archive/partial").touch()  # no object can be written
+        stop_uploads(cluster, tmp_path / "archive/partial")
         client.put(b"lagging", b"")
         cluster.wait_for(lambda: metric(member, "lag_seconds") > 3, "lag")
         member.stop()
