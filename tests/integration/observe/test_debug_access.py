@@ -378,6 +378,24 @@ def test_key_browser_names_the_flag_and_offers_to_sign_in(by_default: TlsSite, u
         browser.until(shows("#key-detail", "found"))
 
 
+@pytest.mark.long
+@needs_browser
+def test_the_certificate_is_offered_although_a_refusal_was_cut_off(with_keys: TlsSite) -> None:
+    pair = with_keys.authority.issue("alice")
+    with Browser().with_certificate(with_keys.authority.path, pair.cert, pair.key) as browser:
+        browser.preload("""const real = fetch, seen = new Set();
+        self.fetch = async (url, options) => {
+            const answer = await real(url, options);
+            if (answer.status !== 403 || seen.has(url)) return answer;
+            seen.add(url);
+            return new Response(new ReadableStream({start: body => body.error()}), {status: 403});
+        }""")
+
+        browser.open(f"https://127.0.0.1:{with_keys.tls_port}{PAGE}")
+
+        browser.until(shows("#use-certificate", "alice"))
+
+
 @needs_browser
 @pytest.mark.parametrize(
     "user",

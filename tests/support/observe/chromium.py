@@ -16,7 +16,8 @@ from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 ANSWER_SECONDS: Final = 60.0
-NETWORK_CHANGED: Final = "net::ERR_NETWORK_CHANGED"
+ABORTED: Final = ("net::ERR_NETWORK_CHANGED", "net::ERR_FAILED")
+"""How requests end if the network changes. One that waits for an HTTP/2 stream gets the second."""
 _AIM: Final = """element => {
     element.scrollIntoView({block: 'center'});
     const box = element.getBoundingClientRect();
@@ -78,6 +79,7 @@ class Browser:
         self._answers, answers = os.pipe()
         command = [binary, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
         command += ["--disable-background-networking", "--disable-component-update"]
+        command += ["--disable-auto-reload"]  # or else it races with `open` after an aborted load
         command += ["--host-resolver-rules=MAP *.example 127.0.0.1", "--no-proxy-server"]
         command += [f"--user-data-dir={self._folder}", "--remote-debugging-pipe", "about:blank"]
         self._process = subprocess.Popen(
@@ -131,18 +133,24 @@ class Browser:
             mobile=False,
         )
 
+    def preload(self, script: str) -> None:
+        """Run a script in every later page, before the page's own."""
+        self._call("Page.addScriptToEvaluateOnNewDocument", source=script)
+
     def open(self, url: str) -> None:
         """Go to a page, and wait until it has loaded.
 
         Chromium aborts pending requests when another test changes the network interfaces. If that
         hits the page or one of its scripts or stylesheets, the page is loaded again.
         """
+        deadline = time.monotonic() + ANSWER_SECONDS
         while True:
             self._is_load_aborted = False
             error = self._call("Page.navigate", url=url).get("errorText")
             self.until("document.readyState === 'complete'")
-            if error != NETWORK_CHANGED and not self._is_load_aborted:
+            if error not in ABORTED and not self._is_load_aborted:
                 return
+            assert time.monotonic() < deadline, f"every load of {url} is aborted: {self.problems}"
             self.open("about:blank")  # or else a URL with a fragment would only scroll
 
     def evaluate(self, expression: str, *, awaits: bool = False) -> Any:
@@ -227,10 +235,10 @@ class Browser:
         if message.get("method") == "Runtime.exceptionThrown":
             self.problems.append(str(parameters["exceptionDetails"]))
         elif message.get("method") == "Log.entryAdded":
-            if NETWORK_CHANGED not in (text := str(parameters["entry"]["text"])):
+            if not (text := str(parameters["entry"]["text"])).endswith(ABORTED):
                 self.problems.append(text)  # except for network changes, which other tests cause
         elif message.get("method") == "Network.loadingFailed":
-            if parameters["errorText"] == NETWORK_CHANGED and parameters["type"] != "Fetch":
+            if parameters["errorText"] in ABORTED and parameters["type"] != "Fetch":
                 self._is_load_aborted = True
         elif message.get("method") == "Network.requestWillBeSent":
             self.requests.append(parameters["request"]["url"])

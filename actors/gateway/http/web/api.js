@@ -24,11 +24,17 @@ export function signIn(headers, login, keysOnly) {
   for (const listener of signInListeners) listener(login);
 }
 
+// If the body is cut off, this throws, so that the request is repeated. A proxy's refusal is not JSON.
+async function refusedUser(answer) {
+  const text = await answer.clone().text();
+  return text.startsWith("{") && JSON.parse(text).user || "";
+}
+
 async function request(path, { headers, ...options }) {
   const used = credentials;
   const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
   const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo|key\.json)/.test(path));
-  if (refused && !used.Authorization && !headers?.Authorization) session.certificateUser = (await answer.clone().json().catch(() => ({}))).user ?? "";
+  if (refused && !used.Authorization && !headers?.Authorization) session.certificateUser = await refusedUser(answer);
   if (refused && used === credentials && !session.locked) {
     const signedIn = Object.keys(used).length > 0;
     signOut(signedIn ? "These credentials are no longer accepted." : "");
