@@ -2,8 +2,13 @@
 
 from types import SimpleNamespace
 
+import pytest
+
+from tests.support.backup.source import CLUSTER_ID
+from trouped.actors.archiver.observer import Observer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op
+from trouped.storage.archive.segment import segment_name
 
 
 def finish(member):
@@ -62,3 +67,32 @@ def test_stop_waits_for_writes_that_only_a_follower_may_have_applied(world):
     cluster.put()
     cluster.leader.lacks_early_commits = False
     assert not finish(cluster.leader)
+
+
+@pytest.mark.parametrize("lack", ["nothing", "segments", "snapshots", "intact end"])
+def test_only_a_restorable_backup_covers_a_stop_before_the_takeover(world, cluster, lack):
+    store = cluster.store
+    segments, snapshots = list(store.names("segments")), list(store.names("snapshots"))
+    if lack == "intact end":
+        store.create(segment_name(len(segments) + 1), [b"damaged"])
+    store.delete({"segments": segments, "snapshots": snapshots}.get(lack, []))
+    cluster.leader.restart(reboots=True)
+
+    cluster.leader.uploader.finish()
+
+    assert bool(cluster.leader.uploader.shortfall()) == (lack != "nothing")
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_a_lagging_member_trusts_an_unknown_session_only_without_a_leader(world, trio, has_leader):
+    follower, former = trio.members[1], trio.leader
+    follower.restart()
+    follower.deposed_in = trio.term  # it hears of no further entry
+    former.restart()
+    trio.put()
+    world.run(60)
+    observer = Observer(follower.folder / "db", follower.memory, follower.clock, 1000, False)
+
+    for cluster_id, is_covered in ((CLUSTER_ID, not has_leader), (CLUSTER_ID + 1, False)):
+        standing = SimpleNamespace(cluster_id=cluster_id, leader=int(has_leader))
+        assert observer.has_all(trio.store, standing) == is_covered
