@@ -540,6 +540,12 @@ class RootActor(pykka.ThreadingActor):
                 gateways = [one for one in self._children.values() if one.spec.serves_clients]
                 self._keep_running(gateways, now)
             return
+        if error := self._crashes.io_error:
+            fields = {"error": str(error), "manual": DAMAGE_MANUAL}
+            self._sink.log("error", "cannot go on with this data directory", **fields)
+            self.exit_code = STORAGE_EXIT_CODE
+            self._begin_stop()
+            return
         self._init_daemon.poll()
         self._load_history.tick(now)
         self._vitals.tick(now)

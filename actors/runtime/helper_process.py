@@ -1,5 +1,6 @@
 """Starts the helper programs that do long or CPU-heavy work for an actor, as child processes."""
 
+import errno
 import signal
 import sys
 from subprocess import DEVNULL, PIPE, Popen
@@ -8,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 from trouped.environment import env
 from trouped.observe import units
+from trouped.storage.fs.failures import IO_ERROR_EXIT_CODE
 from trouped.transport.local.cgroup import Cgroup
 
 _MAIN: Final = "trouped.actors.runtime.helper_main"
@@ -38,8 +40,13 @@ def start_helper(
 
 
 def failure_reason(process: Popen[bytes], stderr: bytes) -> str:
-    """Return why a helper has failed: the last line that it wrote, which ends any traceback."""
+    """Return why a helper has failed: the last line that it wrote, which ends any traceback.
+
+    Raises OSError if the helper has met a broken disk, which stops the member.
+    """
     last_line = stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    if process.returncode == IO_ERROR_EXIT_CODE:
+        raise OSError(errno.EIO, last_line)
     return (last_line or "its process was killed") + memory_note(process)
 
 

@@ -34,7 +34,7 @@ from trouped.storage.archive.snapshots import Snapshot, compress, parse_snapshot
 from trouped.storage.archive.urls import open_bucket
 from trouped.storage.bolt.dump import exporting
 from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
-from trouped.storage.bolt.save import lower_priority, spill
+from trouped.storage.bolt.save import exit_after, lower_priority, spill
 from trouped.storage.fs.gradual_removal import free_gradually
 
 CONFIRMATION_SECONDS: Final = 60
@@ -201,7 +201,7 @@ def main() -> None:
     except ArchiveError as error:
         sys.exit(str(error))
     except OSError as error:
-        sys.exit(f"the data directory: {(error.strerror or str(error)).lower()}")
+        exit_after(error)
 
 
 if __name__ == "__main__":

@@ -20,11 +20,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, NoReturn
 
 from trouped.environment import env
 from trouped.storage.bolt.dump import Export, exporting
 from trouped.storage.bolt.headroom import Headroom
+from trouped.storage.fs.failures import IO_ERROR_EXIT_CODE, is_io_error
 from trouped.storage.fs.write_behind import begin_writing
 
 NICE: Final = 8
@@ -89,6 +90,12 @@ def lower_priority() -> None:
         _AUTOGROUP.write_text(str(NICE))
 
 
+def exit_after(error: OSError) -> NoReturn:
+    """Report an error of the data directory. A broken disk has its own exit code."""
+    sys.stderr.write(f"the data directory: {(error.strerror or str(error)).lower()}\n")
+    sys.exit(IO_ERROR_EXIT_CODE if is_io_error(error) else 1)
+
+
 def main() -> None:
     """Write a backup of the current database to standard output."""
     directory, raft_log, parent = sys.argv[1:]
@@ -100,7 +107,7 @@ def main() -> None:
         with exporting(Path(directory)) as export, open(0, "wb") as file:
             spill(stream(export, 1, headroom), file, headroom, int(parent))
     except OSError as error:
-        sys.exit(f"the data directory: {os.strerror(error.errno or errno.EIO).lower()}")
+        exit_after(error)
 
 
 if __name__ == "__main__":

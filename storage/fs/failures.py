@@ -17,7 +17,7 @@ from trouped.storage.wal.errors import WalCorruptError, WalDiskError, WalMissing
 
 STORAGE_EXIT_CODE: Final = 74  # EX_IOERR
 IO_ERROR_EXIT_CODE: Final = 73  # EX_CANTCREAT
-"""The exit code of any actor after `is_io_error`. The member exits with STORAGE_EXIT_CODE."""
+"""An actor's or helper's exit code after `is_io_error`. The member's is STORAGE_EXIT_CODE."""
 DAMAGE_MANUAL: Final = "docs/operate/damaged-data.md"
 """The page of the manual to which every message about damaged data leads."""
 

@@ -14,6 +14,7 @@ from trouped.observe.crash import SUFFIX, crash_directory, names
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.peers import with_names
 from trouped.observe.recorder import recorder
+from trouped.storage.fs.failures import raise_if_io_error
 from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord, describe_decision
 from trouped.supervisor.logs.tracebacks import fatal_messages, take_trace
 from trouped.transport.shm.table import Cell, SharedTable
@@ -24,7 +25,7 @@ def write(
 ) -> None:
     """Write a crash report, and delete old reports if there are more than 20 (REPORTS_MAX).
 
-    This is best effort: if the report cannot be written, no error is raised.
+    Raises OSError only if the disk is broken.
     """
     try:
         view = MemberView(run_dir, shm)
@@ -36,8 +37,8 @@ def write(
     found["traceback"] = take_trace(run_dir, ended.spec.name, ended.incarnation)
     try:
         _store(crash_directory(data_dir), name, found)
-    except OSError:
-        return  # the disk is full or broken; the report is not worth another error
+    except OSError as error:  # a report is not worth another error on a full disk
+        raise_if_io_error(error)
 
 
 def _store(directory: Path, name: str, found: dict[str, Any]) -> None:

@@ -14,6 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from trouped.storage.fs.failures import is_io_error
 from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.transport.shm.table import SharedTable
@@ -25,6 +26,8 @@ class CrashReporter:
     """Writes a member's crash reports in the background. Called from the supervisor's thread."""
 
     def __init__(self, run_dir: Path, data_dir: Path) -> None:
+        self.io_error: OSError | None = None
+        """Set once a report has met a broken disk."""
         self._run_dir = run_dir
         self._data_dir = data_dir
         self._writing: threading.Thread | None = None
@@ -63,5 +66,9 @@ class CrashReporter:
 
             with self._lock:
                 write(self._run_dir, self._data_dir, name, ended, shm, now)
+        except OSError as error:
+            if not is_io_error(error):
+                raise
+            self.io_error = error
         finally:
             self._pending_limit.release()

@@ -16,6 +16,7 @@ from trouped.storage.fs.failures import (
     UNUSABLE,
     describe_damage,
     is_damage,
+    raise_if_io_error,
 )
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.uncached import UncachedFiles
@@ -69,6 +70,7 @@ def note_clean_stop(config: Config, sink: LogSink) -> None:
         if exists(directory):
             record_clean_stop(directory / generation(directory))
     except _FAILURES as error:  # also if another directory has taken the place of the member's
+        raise_if_io_error(error)
         sink.log("warn", "cannot record the clean stop", error=str(error))
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from trouped.base.image import AS_ETCD, IN_CONTAINER
 from trouped.base.start_error import StartError
+from trouped.storage.fs.failures import raise_if_io_error
 from trouped.storage.fs.inodes import START_INODES, lacks_inodes
 from trouped.supervisor.config.config import Config
 from trouped.transport.local.address import PATH_BYTES_MAX
@@ -140,7 +141,8 @@ def _write_pointer(directory: Path, config: Config) -> None:
     try:
         partial.write_text(f"{directory}\n")
         partial.replace(pointer)
-    except OSError:  # it is only a hint, since the run directory also records its data directory
+    except OSError as error:  # it is only a hint: the run directory records its data directory
+        raise_if_io_error(error)
         with suppress(OSError):
             partial.unlink()
 

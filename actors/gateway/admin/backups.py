@@ -30,6 +30,7 @@ from trouped.policy.egress import Outlet
 from trouped.storage.bolt.headroom import EXHAUSTED, POLL_SECONDS, Headroom
 from trouped.storage.bolt.pages import SHA_BYTES
 from trouped.storage.db.database import DatabaseError
+from trouped.storage.fs.failures import raise_if_io_error
 from trouped.storage.fs.gradual_removal import free_gradually
 from trouped.transport.local.log import Logger
 
@@ -183,6 +184,7 @@ class Backups:
 
 
 def _describe(error: OSError | DatabaseError) -> str:
+    raise_if_io_error(error)
     if isinstance(error, OSError):
         return f"the data directory: {(error.strerror or '').lower()}"
     return str(error)

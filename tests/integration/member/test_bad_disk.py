@@ -231,15 +231,16 @@ def test_an_unwritable_raft_log_acknowledges_nothing_and_recovers(
 
 
 @pytest.mark.long
-def test_an_io_error_stops_the_member_even_in_an_actor_that_is_always_restarted(
-    tmp_path: Path,
+@pytest.mark.parametrize("hint", [".backup-state", "run.new"], ids=["archiver", "supervisor"])
+def test_an_io_error_stops_the_member_even_if_only_a_hint_is_written(
+    tmp_path: Path, hint: str
 ) -> None:
     (tmp_path / "backup").mkdir()
     flags = [f"--backup-url=file://{tmp_path}/backup", "--backup-interval=100ms"]
     with Cluster(tmp_path, 1, flags=flags) as cluster:
         (member,) = cluster.members
         member.terminate()
-        partial = member.data_dir / "member" / ".backup-state"
+        partial = member.data_dir / "member" / hint
         partial.symlink_to("/proc/self/mem")  # a write at its start fails with EIO
         member.exits.allow("archiver")
 
@@ -249,6 +250,20 @@ def test_an_io_error_stops_the_member_even_in_an_actor_that_is_always_restarted(
         assert "cannot go on with this data directory" in member.log
         assert "Input/output error" in member.log
         assert "actor crashed" not in member.log
+
+
+@pytest.mark.long
+def test_an_io_error_in_a_crash_report_stops_the_member(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        (member,) = cluster.members
+        with tmpfs(member.data_dir / "member" / "crash", 1 << 20) as reports:
+            subprocess.run(["mount", "-o", "remount,ro", reports], check=True)
+
+            cluster.kill_actor(member, "lessor")
+
+            assert exit_code(member) == STORAGE_EXIT_CODE
+        assert "cannot go on with this data directory" in member.log
+        assert "Read-only file system" in member.log
 
 
 def test_a_slow_disk_delays_puts_but_not_serializable_reads(tmp_path: Path, figure: Figure) -> None:

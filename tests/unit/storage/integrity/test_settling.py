@@ -198,3 +198,14 @@ def test_a_start_verifies_only_if_a_write_may_be_lost(files, monkeypatch, events
 
     reasons = [fields["reason"] for _, _, fields in log.take()]
     assert [reason in one for one in reasons] == ([True] if reason else [])
+
+
+def test_an_io_error_in_the_record_of_a_clean_stop_is_raised(files: MemberFiles) -> None:
+    config = parse([f"--data-dir={files.data_dir}"], {})
+    files.stop()
+    record = config.member_dir / "db" / CHECKPOINT_RECORD
+    record.unlink(missing_ok=True)
+    record.symlink_to("/proc/self/mem")  # a write near its start fails with EIO
+
+    with pytest.raises(OSError, match="Input/output error"):
+        note_clean_stop(config, KeptLog())

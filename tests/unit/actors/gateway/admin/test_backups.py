@@ -1,6 +1,7 @@
 """The Snapshot RPC with a real child process: streaming, backpressure and cleanup."""
 
 import asyncio
+import errno
 import os
 import subprocess
 import threading
@@ -8,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import IO, Any
 
 import pytest
 
@@ -23,6 +24,7 @@ from trouped.actors.gateway.admin.backups import (
     BackupRead,
     Backups,
 )
+from trouped.actors.gateway.listeners import is_fatal
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import NO_LEADER, USER_EMPTY, Code, EtcdError, Status
 from trouped.storage.bolt.headroom import EXHAUSTED, Headroom
@@ -335,6 +337,26 @@ def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_
     assert text.startswith("trouped: no snapshot could be made: ")
     assert "CURRENT does not exist" in text
     assert log.lines[-1] == "failed to make a snapshot for a client"
+
+
+@pytest.mark.parametrize("step", ["create", "write"])
+def test_an_io_error_in_the_spill_file_is_fatal(loop, directory, monkeypatch, step) -> None:
+    def broken(**_: object) -> IO[bytes]:
+        if step == "create":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return Path("/proc/self/mem").open("r+b", buffering=0)  # its start fails with EIO
+
+    monkeypatch.setattr("tempfile.TemporaryFile", broken)
+    call, failures = Caller(loop), []
+    call.writable = False
+    loop.set_exception_handler(lambda _, context: failures.append(context["exception"]))
+    backups = Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None)
+
+    loop.call_soon(backups.start, call, "")
+    until(loop, lambda: bool(failures))
+
+    assert is_fatal(failures[0])
+    assert "input/output error" in str(failures[0]).lower()
 
 
 def test_a_failed_read_before_a_backup_ends_its_call() -> None:
