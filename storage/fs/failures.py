@@ -79,7 +79,7 @@ def is_damage(error: BaseException | None) -> bool:
 
 def is_failed_read(error: BaseException) -> bool:
     """Return whether the disk has refused a read, which may or may not last."""
-    if isinstance(error, OSError):
+    if type(error) is OSError:  # subclasses, such as those of `ssl`, have numbers of their own
         return error.errno in (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
     return getattr(error, "extendedresult", 0) in _FAILED_READS
 
