@@ -31,6 +31,7 @@ class Refusals:
             raise LostDataError(
                 "this read replica belongs to an earlier cluster: it and the members at its "
                 f"voters' addresses have different histories, because {peers.successor_cluster}. "
+                "It may have writes that they lack, which `troupectl snapshot salvage` saves. "
                 "To join them, move its data directory away; in Kubernetes, delete the pod's "
                 "PersistentVolumeClaim and then the pod"
             )

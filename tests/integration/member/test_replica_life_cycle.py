@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -36,6 +38,16 @@ def spawn(cluster: Cluster, name: str, *flags: str) -> ClusterMember:
     cluster.members.append(member)
     member.spawn()
     return member
+
+
+@contextmanager
+def voter_and_replica(folder: Path) -> Iterator[tuple[Cluster, ClusterMember, ClusterMember]]:
+    with Cluster(folder, 1, flags=MANAGED) as cluster:
+        (voter,) = cluster.members
+        cluster.client(voter).put(b"kept", b"1")
+        replica = spawn(cluster, "r1", FLAG)
+        await_key(cluster, replica)
+        yield cluster, voter, replica
 
 
 def add_replica(cluster: Cluster, name: str) -> ClusterMember:
@@ -117,11 +129,7 @@ def test_a_replica_becomes_a_voter_only_after_a_start_without_the_flag(tmp_path:
 
 @pytest.mark.long
 def test_a_cluster_is_recovered_from_a_replica(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
-        (voter,) = cluster.members
-        cluster.client(voter).put(b"kept", b"1")
-        replica = spawn(cluster, "r1", FLAG)
-        await_key(cluster, replica)
+    with voter_and_replica(tmp_path) as (cluster, voter, replica):
         wipe(voter)
         save = [
             "snapshot",
@@ -146,11 +154,7 @@ def test_a_cluster_is_recovered_from_a_replica(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_only_a_replica_leaves_by_its_data_directory_and_only_with_a_quorum(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
-        (voter,) = cluster.members
-        cluster.client(voter).put(b"kept", b"1")
-        replica = spawn(cluster, "r1", FLAG)
-        await_key(cluster, replica)
+    with voter_and_replica(tmp_path) as (cluster, voter, replica):
         local = f"--data-dir={replica.data_dir}"
 
         assert "not a read replica" in leave(f"--data-dir={voter.data_dir}").stderr
@@ -171,12 +175,10 @@ def test_only_a_replica_leaves_by_its_data_directory_and_only_with_a_quorum(tmp_
 @pytest.mark.parametrize(("suffix", "reason"), [("", "was restored"), ("-new", "cluster IDs")])
 def test_a_replica_of_an_earlier_cluster_says_so(tmp_path: Path, suffix: str, reason: str) -> None:
     snapshot = [Path(sys.executable).parent / "troupectl", "snapshot"]
-    with Cluster(tmp_path, 1, flags=MANAGED) as cluster:
-        (voter,) = cluster.members
-        cluster.client(voter).put(b"kept", b"1")
-        replica, saved = spawn(cluster, "r1", FLAG), tmp_path / "saved.db"
-        await_key(cluster, replica)
+    with voter_and_replica(tmp_path) as (cluster, voter, replica):
+        saved = tmp_path / "saved.db"
         subprocess.run([*snapshot, "save", saved, f"--endpoints={voter.endpoint}"], check=True)
+        cluster.client(replica).put(b"newer", b"than the backup")
         replica.terminate()
         wipe(voter)
         identity = [
@@ -197,6 +199,12 @@ def test_a_replica_of_an_earlier_cluster_says_so(tmp_path: Path, suffix: str, re
         assert reason in log
         assert recorded_replicas(replica) == ["r1"]
         assert len(listed(cluster, voter)) == 1
+        assert "snapshot salvage" in log
+        salvaged = tmp_path / "salvaged.db"
+        subprocess.run(
+            [*snapshot, "salvage", f"--data-dir={replica.data_dir}", salvaged], check=True
+        )
+        assert b"than the backup" in salvaged.read_bytes()
 
 
 def test_a_replica_founds_no_cluster(tmp_path: Path) -> None:
