@@ -43,7 +43,11 @@ from trouped.transport.peers.membership.announce import (
     MemberAnnouncement,
     MemberListRequest,
 )
-from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
+from trouped.transport.peers.membership.one_shot import (
+    SETUP_ROUND_TRIPS,
+    OneShotMessage,
+    OneShotSender,
+)
 from trouped.transport.peers.poll_loop import PollLoop
 from trouped.transport.peers.zeromq.connection import Connection, Poll, Target
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
@@ -58,8 +62,8 @@ NO_MEMBERS: Final = MemberAnnouncement(0, ())
 class QueryTimeouts:
     """The timeouts of a member list query, in seconds since its start.
 
-    `connection` limits the wait for a connection and `answer` the wait for a reply. A host that
-    does not respond at all is abandoned after `dial`.
+    `connection` limits the wait for a connection and `answer` the wait for a reply, which a long
+    link extends. A host that does not respond at all is abandoned after `dial`.
     """
 
     connection: float
@@ -183,8 +187,11 @@ class MemberQuery:
         for request in self._requests.values():
             request.advance(now, self._timeouts)
         election = self._settings.timing.election_seconds
+        estimates = (request.connection.estimate for request in self._requests.values())
+        round_trip = max((estimate.round_trip_seconds for estimate in estimates), default=0.0)
+        setup_seconds = 2 * SETUP_ROUND_TRIPS * round_trip  # the reply has its own connection
         return (
-            now >= self._began + self._timeouts.answer
+            now >= self._began + self._timeouts.answer + setup_seconds
             or not (unknown or any(request.is_open for request in self._requests.values()))
             or (self._first_answer > 0 and now >= self._first_answer + election)
         )

@@ -125,6 +125,22 @@ def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path, figure: Fi
             assert member_query.outcome().errors_by_url == {target_url: "connection timed out"}
 
 
+@pytest.mark.parametrize(("round_trip", "is_over"), [(0.001, True), (0.6, False)])
+def test_a_long_link_extends_the_wait_for_a_reply(
+    tmp_path: Path, round_trip: float, is_over: bool
+) -> None:
+    with World(tmp_path, 1) as world, newcomer(world) as member_query:
+        now = time.monotonic()
+        member_query.advance(now)
+        (request,) = member_query._requests.values()
+        request.connection.up = True  # the loop does not run, so no reply arrives
+        request.connection.flush = lambda _: None
+        request.connection.estimate.connected(round_trip)
+
+        assert member_query.advance(now + TIMEOUTS.answer + 5) == is_over
+        assert member_query.advance(now + 60)
+
+
 def test_unknown_host_fails_the_query_and_leaves_no_thread(tmp_path: Path) -> None:
     before = threading.active_count()
     with World(tmp_path, 1) as world:
