@@ -18,7 +18,12 @@ ROOT = Path(__file__).parents[3]
 @pytest.mark.e2e
 @pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and cgroups need root")
-@pytest.mark.parametrize("figure", FIGURES)
+@pytest.mark.parametrize(
+    "figure",
+    [  # thousands of services must register within the TTL of their leases
+        pytest.param(name, marks=[pytest.mark.alone] * (name == "fleet")) for name in FIGURES
+    ],
+)
 def test_a_figure_is_measured_without_and_with_replicas(figure: str) -> None:
     command = [sys.executable, "-m", "benchmarks.replicas", "--quick", figure]
 
