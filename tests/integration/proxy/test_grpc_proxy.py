@@ -14,6 +14,7 @@ import grpc
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.cgroups import new_cgroup
 from tests.support.cluster import Cluster
 from tests.support.lease.leases import KeepAlives
 from tests.support.member import frames
@@ -194,10 +195,16 @@ def test_client_that_does_not_read_does_not_block_others(
 
 @pytest.mark.slow
 def test_unread_responses_do_not_accumulate_in_the_proxy(tmp_path: Path) -> None:
-    """A client asks for 300 MB at once, and reads none of it."""
+    """A client asks for 300 MB at once, and reads none of it. The proxy's account has 96 MiB."""
     with (
         Member(tmp_path / "m") as member,
-        Proxy(tmp_path, "grpc-proxy", f"--endpoints={member.endpoint}") as proxy,
+        new_cgroup(memory_bytes=256 << 20) as group,
+        Proxy(
+            tmp_path,
+            "grpc-proxy",
+            f"--endpoints={member.endpoint}",
+            binary=group.launcher(tmp_path, trouped_binary()),
+        ) as proxy,
         Client(proxy.endpoint) as client,
         socket.create_connection(("127.0.0.1", proxy.port), 10) as greedy,
     ):
