@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from tests.sim.faults.traps import Traps
 from tests.sim.faults.volume import Volume
-from tests.sim.observed import ObservedRaftNode
+from tests.sim.observed import ObservedGateway, ObservedRaftNode
 from tests.sim.supervisor import Supervisor
 from trouped.actors.peering.admission import MemberRemovedError
 from trouped.actors.peering.origin_file import read_origin
@@ -44,6 +44,8 @@ class Member:
         self.traps = Traps(self)
         self.processes: dict[str, Process] = {}
         self.node: ObservedRaftNode | None = None
+        self.gateways: dict[str, ObservedGateway] = {}
+        """The last process of each gateway that has served."""
         self.supervisor: Supervisor | None = None
         self.is_held = False
         """Whether an operator keeps it from starting."""

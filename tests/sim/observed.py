@@ -110,8 +110,16 @@ class ObservedGateway(Gateway):
     def flush_iteration(self) -> float:
         pause = super().flush_iteration()
         if self._serving:
+            self.member.gateways[self.context.name] = self
             self.member.world.memory.check("gateway", self._serving)
         return pause
+
+    def may_explain(self, revision: int) -> bool:
+        """Whether it names the revision's client to `troupectl explain`, or says why it cannot."""
+        request = {"key": "", "leases": [], "revisions": [revision]}
+        writes = self._key_clients(request)["writes"]
+        started = writes["started_revision"]
+        return bool(writes["rows"] or writes["uncertain"]) or started is None or started >= revision
 
 
 class ObservedLessor(LessorActor):

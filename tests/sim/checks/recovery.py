@@ -101,7 +101,9 @@ class Recovery:
             await self._check_backup()
 
     async def _serves(self, client: Client) -> bool:
-        await client.insist("KV/Put", key=b"end")
+        revision = (await client.insist("KV/Put", key=b"end")).header.revision
+        gateways = client.member.gateways.values()
+        assert any(one.may_explain(revision) for one in gateways), "a write has no known client"
         read = await client.insist("KV/Range", key=b"\0", range_end=b"\0")
         is_right = [*map(pair_of, read.kvs)] == self._history.pairs(b"", read.header.revision)
         assert is_right or client.member.id in self._cluster.copies.tainted, "its keys are wrong"
