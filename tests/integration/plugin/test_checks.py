@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.support.plugin.user import run_pytest
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.faults.options import InvalidFaultError
 from trouped.pytest_trouped import faults
-from trouped.pytest_trouped.client import Answer, Client
+from trouped.pytest_trouped.client import Answer, Client, IgnoredAnswerError
 from trouped.pytest_trouped.cluster import Cluster, ClusterError
 from trouped.pytest_trouped.debugger import Debugger
 from trouped.pytest_trouped.member import Member, MemberError
@@ -236,6 +237,15 @@ def test_a_cluster_checks_its_members(tmp_path):
     assert str(failure.value) == (
         f"{member.name} had a crash that the test did not inject or await:\nactor crashed: KeyError"
     )
+
+
+@pytest.mark.parametrize("other", [None, KeyError("in a callback")])
+def test_a_cluster_reports_an_ignored_answer_unless_a_client_has_failed(tmp_path, other):
+    cluster, errors = Cluster(tmp_path), [IgnoredAnswerError("a put failed"), other]
+    cluster._clients = {n: Mock(**{"check.side_effect": one}) for n, one in enumerate(errors)}
+
+    with pytest.raises(KeyError if other else IgnoredAnswerError):
+        cluster.check()
 
 
 def test_only_a_fatal_fault_lets_the_supervisor_give_up(tmp_path, monkeypatch):

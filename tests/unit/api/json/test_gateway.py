@@ -226,6 +226,7 @@ def test_a_body_with_too_many_values_is_rejected(path: str, body: str) -> None:
         (b'{"key":"\xff"}', "proto: syntax error: invalid UTF-8 in string"),
         (b"\xff{}", "invalid character 'ÿ' looking for beginning of value"),
         ("\ufeff{}", "invalid character 'ï' looking for beginning of value"),
+        ("[" * 10_000 + "}", "invalid character '}' looking for beginning of value"),
         ('{"x":' + "[" * 10_001, "invalid character '[' exceeded max depth"),
         ('{"prev_kv":true,"key":null,"key":""}', 'proto: duplicate field "key"'),
         ('{"sort_order":1,"sortOrder":1}', 'proto: duplicate field "sortOrder"'),

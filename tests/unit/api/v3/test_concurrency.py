@@ -220,6 +220,7 @@ def test_keys_of_the_same_revision_do_not_hide_a_predecessor(fake: FakeBackend) 
     again = fake.answer_read(9, *twins, KeyValue(key=b"l/1", create_revision=3))
 
     assert (again.limit, len(fake.bench.hub), fake.caller.outcomes) == (4, 1, [])
+    assert (again.sort_target, again.sort_order) == (again.CREATE, again.DESCEND)
 
 
 def test_a_key_that_was_created_again_does_not_get_the_lock(fake: FakeBackend) -> None:

@@ -102,6 +102,12 @@ def test_invalid_host_is_rejected(host: str) -> None:
         split_url(f"http://{host}:2380")
 
 
+@pytest.mark.parametrize("scheme", ["unix", "unixs"])
+def test_a_socket_url_gives_its_path(scheme: str) -> None:
+    assert split_url(f"{scheme}:///run/peer") == ("/run/peer", 0)
+    assert split_url(f"{scheme}://peer:2380") == ("./peer:2380", 0)
+
+
 def test_inherited_unix_socket_is_adopted(tmp_path: Path) -> None:
     path = tmp_path / "peer"
     with (
