@@ -16,7 +16,8 @@ from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 ANSWER_SECONDS: Final = 60.0
-ABORTED: Final = ("net::ERR_NETWORK_CHANGED", "net::ERR_FAILED")
+NETWORK_CHANGED: Final = "net::ERR_NETWORK_CHANGED"
+ABORTED: Final = (NETWORK_CHANGED, "net::ERR_FAILED")
 """How requests end if the network changes. One that waits for an HTTP/2 stream gets the second."""
 _AIM: Final = """element => {
     element.scrollIntoView({block: 'center'});
@@ -143,7 +144,7 @@ class Browser:
         Chromium aborts pending requests when another test changes the network interfaces. If that
         hits the page or one of its scripts or stylesheets, the page is loaded again.
         """
-        deadline = time.monotonic() + ANSWER_SECONDS
+        deadline, earlier = time.monotonic() + ANSWER_SECONDS, len(self.problems)
         while True:
             self._is_load_aborted = False
             error = self._call("Page.navigate", url=url).get("errorText")
@@ -152,6 +153,9 @@ class Browser:
                 return
             assert time.monotonic() < deadline, f"every load of {url} is aborted: {self.problems}"
             self.open("about:blank")  # or else a URL with a fragment would only scroll
+            self.problems[earlier:] = [
+                text for text in self.problems[earlier:] if not text.endswith(ABORTED)
+            ]
 
     def evaluate(self, expression: str, *, awaits: bool = False) -> Any:
         """Return the value of a JavaScript expression."""
@@ -235,7 +239,7 @@ class Browser:
         if message.get("method") == "Runtime.exceptionThrown":
             self.problems.append(str(parameters["exceptionDetails"]))
         elif message.get("method") == "Log.entryAdded":
-            if not (text := str(parameters["entry"]["text"])).endswith(ABORTED):
+            if NETWORK_CHANGED not in (text := str(parameters["entry"]["text"])):
                 self.problems.append(text)  # except for network changes, which other tests cause
         elif message.get("method") == "Network.loadingFailed":
             if parameters["errorText"] in ABORTED and parameters["type"] != "Fetch":
