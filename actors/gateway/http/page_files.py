@@ -59,7 +59,7 @@ def _responses() -> dict[str, Response]:
         if suffix in _TYPES:
             is_page = suffix == ".html"
             content_type = f"{_TYPES[suffix]}; charset=utf-8"
-            # Browsers fetch the other files concurrently, perhaps on one HTTP/2 connection.
-            response = Response(200, file.read_bytes(), content_type, _HEADERS, closes=is_page)
+            # These keep the connection: a browser may fail the next file if it closes on HTTP/2.
+            response = Response(200, file.read_bytes(), content_type, _HEADERS)
             found[PATH if is_page else FILES_PATH + file.name] = response
     return found

@@ -396,6 +396,25 @@ def test_the_certificate_is_offered_although_a_refusal_was_cut_off(with_keys: Tl
         browser.until(shows("#use-certificate", "alice"))
 
 
+@pytest.mark.long
+@needs_browser
+def test_the_page_repeats_a_read_whose_connection_closed(with_keys: TlsSite) -> None:
+    pair = with_keys.authority.issue("root")
+    with Browser().with_certificate(with_keys.authority.path, pair.cert, pair.key) as browser:
+        browser.preload("""const real = fetch, seen = new Set();
+        self.fetch = async (url, options) => {
+            if (seen.has(url + options.body)) return real(url, options);
+            seen.add(url + options.body);
+            throw new TypeError("Failed to fetch");
+        }""")
+
+        browser.open(f"https://127.0.0.1:{with_keys.tls_port}{PAGE}#keys")
+        browser.click("#key-rows button")
+
+        browser.until(shows("#key-detail", "found"))
+        browser.until(count("#key-activity dl"))
+
+
 @needs_browser
 @pytest.mark.parametrize(
     "user",

@@ -17,8 +17,6 @@ from trouped.pytest_trouped.member import process_tree
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 ANSWER_SECONDS: Final = 60.0
 NETWORK_CHANGED: Final = "net::ERR_NETWORK_CHANGED"
-ABORTED: Final = (NETWORK_CHANGED, "net::ERR_FAILED")
-"""How requests end if the network changes. One that waits for an HTTP/2 stream gets the second."""
 _AIM: Final = """element => {
     element.scrollIntoView({block: 'center'});
     const box = element.getBoundingClientRect();
@@ -144,18 +142,15 @@ class Browser:
         Chromium aborts pending requests when another test changes the network interfaces. If that
         hits the page or one of its scripts or stylesheets, the page is loaded again.
         """
-        deadline, earlier = time.monotonic() + ANSWER_SECONDS, len(self.problems)
+        deadline = time.monotonic() + ANSWER_SECONDS
         while True:
             self._is_load_aborted = False
             error = self._call("Page.navigate", url=url).get("errorText")
             self.until("document.readyState === 'complete'")
-            if error not in ABORTED and not self._is_load_aborted:
+            if error != NETWORK_CHANGED and not self._is_load_aborted:
                 return
             assert time.monotonic() < deadline, f"every load of {url} is aborted: {self.problems}"
             self.open("about:blank")  # or else a URL with a fragment would only scroll
-            self.problems[earlier:] = [
-                text for text in self.problems[earlier:] if not text.endswith(ABORTED)
-            ]
 
     def evaluate(self, expression: str, *, awaits: bool = False) -> Any:
         """Return the value of a JavaScript expression."""
@@ -242,7 +237,7 @@ class Browser:
             if NETWORK_CHANGED not in (text := str(parameters["entry"]["text"])):
                 self.problems.append(text)  # except for network changes, which other tests cause
         elif message.get("method") == "Network.loadingFailed":
-            if parameters["errorText"] in ABORTED and parameters["type"] != "Fetch":
+            if parameters["errorText"] == NETWORK_CHANGED and parameters["type"] != "Fetch":
                 self._is_load_aborted = True
         elif message.get("method") == "Network.requestWillBeSent":
             self.requests.append(parameters["request"]["url"])

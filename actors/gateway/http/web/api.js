@@ -4,7 +4,7 @@ const base = location.pathname + "/";
 
 // A timeout may mean a stuck gateway. Abort the request: a new connection reaches a healthy gateway.
 export const TIMEOUT_MAX_MS = 5000;
-const TIMEOUT_MS = 1200, STREAM_IDLE_MS = 1500, timedOut = new Error("request timed out");
+const TIMEOUT_MS = 1200, STREAM_IDLE_MS = 1500, READ_TRIES = 4, timedOut = new Error("request timed out");
 // Credentials live only in memory: reloading the page signs out.
 let credentials = {};
 // A user without the root role may not use the debug routes, and gets only the key browser (`keysOnly`).
@@ -24,6 +24,17 @@ export function signIn(headers, login, keysOnly) {
   for (const listener of signInListeners) listener(login);
 }
 
+// A `fetch` for requests that are safe to repeat. The debug routes close their connection after a response,
+// and Chromium then fails any request that it has just assigned to that HTTP/2 connection.
+export async function fetchWithRetries(url, options, tries = READ_TRIES) {
+  try {
+    return await fetch(url, options);
+  } catch (error) {
+    if (tries === 1 || options.signal.aborted) throw error;
+    return fetchWithRetries(url, options, tries - 1);
+  }
+}
+
 // If the body is cut off, this throws, so that the request is repeated. A proxy's refusal is not JSON.
 async function refusedUser(answer) {
   const text = await answer.clone().text();
@@ -31,8 +42,8 @@ async function refusedUser(answer) {
 }
 
 async function request(path, { headers, ...options }) {
-  const used = credentials;
-  const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
+  const used = credentials, send = options.method === "POST" ? fetch : fetchWithRetries;
+  const answer = await send(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
   const refused = answer.status === 401 || (answer.status === 403 && !/^(faults|demo|key\.json)/.test(path));
   if (refused && !used.Authorization && !headers?.Authorization) session.certificateUser = await refusedUser(answer);
   if (refused && used === credentials && !session.locked) {

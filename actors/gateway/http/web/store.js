@@ -1,7 +1,7 @@
 // Reads keys through etcd's JSON API with the viewer's own token or certificate, so the member checks the
 // permissions as for any client. Keys and values are byte strings (bytes.js); a range is { from, to }, without `to`.
 
-import { onSignIn, onSignOut, session, signOut } from "./api.js";
+import { fetchWithRetries, onSignIn, onSignOut, session, signOut } from "./api.js";
 import { END } from "./bytes.js";
 
 const base = location.pathname.replace(/debug\/actors$/, "v3/page/");  // see json_routes.py
@@ -22,7 +22,7 @@ async function failure(answer) {
 
 // Posts one or more requests, and returns the HTTP response.
 async function post(path, requests, signal, authorization = token) {
-  const answer = await fetch(base + path, {
+  const answer = await fetchWithRetries(base + path, {
     method: "POST", body: requests.map(one => JSON.stringify(one)).join("\n"), headers: { "Trouped-Page": "1", ...authorization && { Authorization: authorization } },
     signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
   });
