@@ -12,7 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -42,6 +42,7 @@ LAYOUTS: Final = (("data",), ("data/member",), ("data", "wal"))
 PAUSES_SECONDS: Final = (0.02, 0.3, 1.5)
 NOBODY: Final = 65534
 CAN_CHOWN: Final = os.geteuid() == 0 and bool(shutil.which("setpriv"))
+READS_ALL: Final = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
 DAMAGED: Final = r"(?<!/)damaged"  # not as part of a path
 LOST: Final = "deleted|moved|replaced|Permission denied"
 
@@ -51,8 +52,7 @@ def unprivileged(program: str) -> list[str]:
     """Return a command prefix. It allows reading all files only if the program is out of reach."""
     user = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
     probe = subprocess.run([*user, program, "--version"], capture_output=True, check=False)
-    reads = ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
-    return [*user, *reads] if probe.returncode else user
+    return [*user, *READS_ALL] if probe.returncode else user
 
 
 class Member(LocalMember):
@@ -119,8 +119,8 @@ class Operator:
         assert may_race or ended.returncode == 0, ended.stderr
         return ended.returncode == 0
 
-    def troupectl(self, *arguments: object) -> None:
-        self.run(Path(trouped_binary()).with_name("troupectl"), *arguments)
+    def troupectl(self, *arguments: object, prefix: Sequence[str] = ()) -> None:
+        self.run(*prefix, Path(trouped_binary()).with_name("troupectl"), *arguments)
 
     def chown(self, user: int, *paths: Path) -> None:
         if CAN_CHOWN and paths:
@@ -233,7 +233,11 @@ class Operator:
             self.troupectl("snapshot", "save", path, f"--endpoints={self.member.url}")
         elif "snapshot rescue" in self.member.errors():
             eventually(self.member.has_halted, "the member's halt")
-            self.troupectl("snapshot", "rescue", path, f"--run-dir={self.folder / 'run'}")
+            # Linux hides a process's open files from those that lack one of its capabilities.
+            user = unprivileged(self.member.binary) if CAN_CHOWN else []
+            prefix = user if READS_ALL[0] in user else []
+            run_dir = f"--run-dir={self.folder / 'run'}"
+            self.troupectl("snapshot", "rescue", path, run_dir, prefix=prefix)
         else:
             return
         self.backups.append((path, self.opened[0].history))

@@ -51,7 +51,10 @@ def run(arguments: Arguments) -> None:
         OsFiles().sync_directory(target.parent)
     except (OSError, *UNUSABLE) as error:
         user = f"the member's user ({os.geteuid()})"
-        raise CommandError(f"cannot copy the database to {target} as {user}: {error}") from None
+        failure = CommandError(f"cannot copy the database to {target} as {user}: {error}")
+        if isinstance(error, PermissionError) and error.filename in links:
+            failure.add_note("Run troupectl with the member's user, group and capabilities")
+        raise failure from None
     print(f"Snapshot of revision {revision} saved at {target}")
 
 
