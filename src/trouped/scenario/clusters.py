@@ -1,6 +1,7 @@
 """The cluster under test: one that the scenario starts, or one that is given by its endpoints."""
 
 import asyncio
+import re
 import signal
 import subprocess
 import time
@@ -15,8 +16,11 @@ from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.local.cluster import LocalCluster, LocalClusterMember
 from trouped.supervisor.local.member import MemberError
 from trouped.supervisor.local.processes import signal_all
+from trouped.transport.local.cgroup import usable_memory_bytes
 
 STOP_SECONDS: Final = 5.0
+MEMBER_MEMORY_BYTES: Final = 256 << 20
+"""With less for each member, they run with one gateway."""
 Response = dict[str, Any]
 
 
@@ -48,13 +52,27 @@ class Cluster(Protocol):
         """Restart the members that have exited, and return a note about each."""
 
 
+def member_environ(scenario: Scenario, memory_bytes: int) -> dict[str, str]:
+    """Return the members' settings that are variables, because etcd would refuse the flags.
+
+    The members share `memory_bytes` (0 if unknown), but each would size itself for all of it.
+    """
+    environ = {"ETCD_ENABLE_FAULTS": "true"}
+    is_short = 0 < memory_bytes < (scenario.size + len(scenario.replicas)) * MEMBER_MEMORY_BYTES
+    sets_gateways = any("-gateways" in flag for flag in scenario.flags)
+    needs_more = any(re.search("gateway-[1-9]", step.target) for step in scenario.steps)
+    if is_short and not (sets_gateways or needs_more):
+        environ["ETCD_GATEWAYS"] = "1"
+    return environ
+
+
 class OwnCluster(LocalCluster[LocalClusterMember]):
     """Members on loopback with their files in `folder`. A context manager starts and stops them."""
 
     is_own = True
 
     def __init__(self, scenario: Scenario, folder: Path, binary: str | None) -> None:
-        environ = {"ETCD_ENABLE_FAULTS": "true"}  # etcd would refuse the flag
+        environ = member_environ(scenario, usable_memory_bytes())
         names = [f"m{number + 1}" for number in range(scenario.size)]
         self._by_name = {
             name: LocalClusterMember(folder / name, name, binary, scenario.flags, environ)
