@@ -20,14 +20,22 @@ from trouped.pytest_trouped.member import Member
 # Cheap hashes and writes, and tokens that outlive a run; a year is more than any of them lasts.
 FLAGS: Final = ("--bcrypt-cost=4", "--auth-token-ttl=31536000", "--unsafe-no-fsync")
 SHORTEN_SECONDS: Final = 120.0
+RESUMPTION_REFUSALS: Final = (
+    "UNAVAILABLE: etcdserver: invalid auth token",
+    "header { } watch_id: -1 created: true canceled: true "
+    'cancel_reason: "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"',
+)
 
 
 def alike(step: Step, ours: str, theirs: str) -> bool:
     """Whether two responses to a step are equivalent.
 
     In etcd, permission for a range that ends before it begins depends on the shape of its interval
-    tree.
+    tree. Just after a revocation, trouped refuses to resume a watch with an invalid token by ending
+    the stream, so that the client logs in again.
     """
+    if (ours, theirs) == RESUMPTION_REFUSALS:
+        return bool(step.request.create_request.start_revision)
     if is_backwards(step.request):
         return ours == theirs or PERMISSION_DENIED.text in ours + theirs
     return ours == theirs
