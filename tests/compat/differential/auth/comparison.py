@@ -31,11 +31,12 @@ def alike(step: Step, ours: str, theirs: str) -> bool:
     """Whether two responses to a step are equivalent.
 
     In etcd, permission for a range that ends before it begins depends on the shape of its interval
-    tree. Just after a revocation, trouped refuses to resume a watch with an invalid token by ending
+    tree. Just after a revocation, trouped refuses to resume a watch with a revoked token by ending
     the stream, so that the client logs in again.
     """
     if (ours, theirs) == RESUMPTION_REFUSALS:
-        return bool(step.request.create_request.start_revision)
+        is_login = step.caller.startswith("#")  # not a made-up token
+        return is_login and bool(step.request.create_request.start_revision)
     if is_backwards(step.request):
         return ours == theirs or PERMISSION_DENIED.text in ours + theirs
     return ours == theirs
