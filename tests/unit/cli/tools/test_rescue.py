@@ -1,5 +1,6 @@
 """`snapshot rescue` writes no file unless it has the whole database."""
 
+import errno
 import os
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -34,6 +35,20 @@ def test_a_refusal_names_its_cause(tmp_path, monkeypatch, answer, running, error
     with pytest.raises(CommandError, match=f"^{error}"):
         rescue.run(SimpleNamespace(positional=[tmp_path / "saved"]))
     assert not [*tmp_path.glob("saved*")]
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+def test_only_a_denied_source_asks_for_the_members_capabilities(tmp_path, monkeypatch, is_source):
+    def deny(source, copy):
+        raise PermissionError(errno.EACCES, "Permission denied", source if is_source else copy)
+
+    monkeypatch.setattr(rescue, "_held_links", lambda _: HELD["links"])
+    monkeypatch.setattr(rescue.shutil, "copyfile", deny)
+
+    with pytest.raises(CommandError, match="Permission denied") as raised:
+        rescue.run(SimpleNamespace(positional=[tmp_path / "saved"]))
+    notes = getattr(raised.value, "__notes__", [])
+    assert any("capabilities" in note for note in notes) == is_source
 
 
 def test_the_whole_backup_is_synced_before_it_gets_its_name(tmp_path, monkeypatch):
