@@ -237,6 +237,10 @@ def test_a_resuming_watch_is_not_refused_if_a_change_overtakes_its_login(tmp_pat
 
         assert found == due_ending("Watch/Watch", is_deleted=False)
         assert next(old.begin("Watch/Watch", WATCH)).canceled
+        for token in ("junk", "junk.1", "a.b.c", anyone.log_in("root")[1:]):
+            made_up = Caller(stack, grpc.insecure_channel(endpoint), token)
+            refusal = next(made_up.begin("Watch/Watch", resume))
+            assert refusal.cancel_reason.endswith(INVALID_AUTH_TOKEN.text)
 
 
 @pytest.mark.long

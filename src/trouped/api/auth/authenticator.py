@@ -120,6 +120,10 @@ class Authenticator:
         """Whether clients may still be resuming the streams that a revocation has ended."""
         return self.now < self._revoked_at + RESUME_SECONDS
 
+    def may_be_resuming(self, call: Any) -> bool:
+        """Return whether a call whose token was refused may come from such a client."""
+        return self.has_just_revoked and self.tokens.may_have_issued(call.identity.token)
+
     def full_state(self, source: Source) -> AuthState:
         """Return all users and roles.
 

@@ -145,6 +145,14 @@ class JwtTokens:
         _check_not_revoked(user, int(revision), claims.get(_LOGIN), source)
         return user, int(revision), now + seconds_left
 
+    def may_have_issued(self, token: str) -> bool:
+        """Return whether a token's signature is valid."""
+        try:
+            self._jws.decode(token, self._verifying_key, [self.method])
+        except (jwt.PyJWTError, *_MALFORMED):
+            return False
+        return True
+
 
 def _check_not_revoked(user: str, revision: int, digest: object, source: Source) -> None:
     """Raise EtcdError if a token's user may have been deleted, or its password set, since."""

@@ -5,6 +5,7 @@ all members. The Raft log and the database store only a digest of it. A *JWT* is
 the user name itself (see jwt_tokens.py).
 """
 
+import re
 from collections.abc import Mapping
 from hashlib import sha256
 from math import inf
@@ -26,6 +27,7 @@ When the state machine applies such a request, it also deletes the tokens whose 
 old relative to the request's timestamp and TTL. Those timestamps come from the clocks of different
 members, which may disagree (see token_ages.py). This TTL disables the deletion.
 """
+_SIMPLE_TOKEN: Final = re.compile(rf"[A-Za-z]{{{LETTERS}}}\.[0-9]+")
 
 
 class Users(Protocol):
@@ -67,6 +69,9 @@ class Tokens(Protocol):
         CLOCK_BOOTTIME in seconds. Raises EtcdError if the token is invalid.
         """
 
+    def may_have_issued(self, token: str) -> bool:
+        """Return False if a token cannot have come from a login. This grants no access."""
+
 
 class SimpleTokens:
     """Tokens stored in the database, which expire `ttl` seconds after their last use."""
@@ -91,6 +96,10 @@ class SimpleTokens:
         if int(index) > source.applied_index:
             raise TokenAheadError
         raise EtcdError(INVALID_AUTH_TOKEN)
+
+    def may_have_issued(self, token: str) -> bool:
+        """Return whether a token has the right form. A revoked one leaves no other trace."""
+        return _SIMPLE_TOKEN.fullmatch(token) is not None
 
 
 def new_letters() -> str:

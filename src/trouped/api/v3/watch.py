@@ -357,7 +357,8 @@ class WatchStream:
         except EtcdError as error:
             self._service.on_denied(self.call, (request.key, request.range_end), error.status)
             is_stale = error.status in (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
-            if is_stale and request.start_revision and self._service.backend.guard.has_just_revoked:
+            guard = self._service.backend.guard
+            if is_stale and request.start_revision and guard.may_be_resuming(self.call):
                 # Another change has overtaken the login of a client that is resuming its watch.
                 # After a refusal, etcd's client would give the watch up.
                 self.call.cut_off(LOG_IN_AGAIN)
