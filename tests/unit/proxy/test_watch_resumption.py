@@ -64,3 +64,19 @@ def test_a_watcher_beyond_the_limit_is_refused_in_order_and_the_others_continue(
     for watch_id in (0, 1):
         stream.on_message(WatchRequest(cancel_request={"watch_id": watch_id}).SerializeToString())
     assert (account.kept, account.requests) == (0, 0)
+
+
+def test_a_client_that_has_left_pays_for_its_request_until_the_member_answers():
+    member, client, key = Stream(), Stream(), b"k" * 10_000
+    account = client.charge.share.account
+    source = Source(member, (), None, lambda: None)
+    ClientStream(Stream(), source, None, 1 << 20)  # keeps the member's stream open
+    stream = ClientStream(client, source, None, 1 << 20)
+    stream.on_message(WatchRequest(create_request={"key": key}).SerializeToString())
+
+    stream.on_cancel()
+    del stream, client
+
+    assert account.kept > len(key)
+    source.on_message(WatchResponse(header={"revision": 5}, created=True).SerializeToString())
+    assert account.kept == 0

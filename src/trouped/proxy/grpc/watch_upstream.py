@@ -36,6 +36,7 @@ from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.rpcs import RPCS
+from trouped.net.memory.charges import Charge
 
 WHOLE_STREAM: Final = -1
 RETRY_SECONDS: Final = 0.1
@@ -149,7 +150,7 @@ class Source:
         self.coalesced = 0
         self.feeds: dict[int, Feed] = {}
         self._by_range: dict[Range, list[Feed]] = {}
-        self._creating: deque[Feed] = deque()  # awaiting `created`, in request order
+        self._creating: deque[tuple[Feed, Charge]] = deque()  # awaiting `created`, in order
         self._serial = 0
         self._call: ClientCall | None = None
         self._clients: dict[WatchSink, None] = {}
@@ -259,7 +260,8 @@ class Source:
     def _create(self, feed: Feed) -> None:
         if self._call is None:
             return  # `_begin` creates all feeds once a member is connected
-        self._creating.append(feed)
+        # The request stays queued if its client leaves, so that client's charge must not end yet.
+        self._creating.append((feed, next(iter(feed.watchers)).stream.call.charge))
         key, end, previous = feed.range
         request = WatchCreateRequest(
             key=key,
@@ -300,7 +302,7 @@ class Source:
         if response.header.revision:
             self.header = response.header
         if response.created:
-            feed = self._creating.popleft()
+            feed, _ = self._creating.popleft()
             if feed.id not in self.feeds:
                 return  # all its watchers have left meanwhile
             if response.canceled:
