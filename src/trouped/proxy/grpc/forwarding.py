@@ -4,13 +4,14 @@ The client's deadline, credentials and cancellation are propagated. Messages are
 --namespace, which requires the proxy to add a prefix to the keys in them.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Mapping
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
-from trouped.kv.errors import Code
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from trouped.net.client.upstream import Upstream
 from trouped.net.containment import fail_request
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
@@ -18,11 +19,14 @@ from trouped.net.grpc.connection import Call
 from trouped.net.grpc.frames import MALFORMED_REQUEST
 from trouped.net.grpc.router import Handler
 from trouped.net.grpc.rpcs import Rpc
+from trouped.net.memory.account import FEW_REQUESTS_BYTES
 from trouped.proxy.grpc.flow_control import Readers
 from trouped.proxy.grpc.namespace import Change, Namespace
 
 CREDENTIALS: Final = (b"token", b"authorization")
 MALFORMED_RESPONSE: Final = "grpc: failed to unmarshal the received message"
+RETRY_SECONDS: Final = (0.01, 0.03, 0.1, 0.3, 1.0, 1.0, 1.0)
+"""The pauses before a modest client's request is sent again. They fit in etcdctl's timeout."""
 
 
 def credentials(fields: Mapping[bytes, bytes]) -> tuple[Header, ...]:
@@ -80,7 +84,16 @@ class Forwarder:
 class Forwarded:
     """One forwarded call: sends the request to a member, and relays the responses to the client."""
 
-    __slots__ = ("_after", "_call", "_is_stream", "_member_call", "_message", "_upstream", "over")
+    __slots__ = (
+        "_after",
+        "_call",
+        "_is_stream",
+        "_member_call",
+        "_message",
+        "_retries",
+        "_upstream",
+        "over",
+    )
 
     def __init__(
         self,
@@ -97,6 +110,7 @@ class Forwarded:
         self._after = after
         self._is_stream = is_stream
         self._member_call: ClientCall | None = None
+        self._retries = 0
         self.over: Callable[[], None] | None = None  # called once, however the call ends
 
     def start(self) -> None:
@@ -117,7 +131,8 @@ class Forwarded:
             self._member_call.send(self._message, last=True)
         except Exception as error:  # noqa: BLE001 - this may run for another client's request
             fail_request(call, error)
-        self._message = b""
+        if self._is_stream or call.charge.share.requests > FEW_REQUESTS_BYTES:
+            self._message, self._retries = b"", len(RETRY_SECONDS)
 
     def on_message(self, message: bytes) -> None:
         """Relay a response to the client, and pause the member's stream if the client is slow."""
@@ -153,6 +168,23 @@ class Forwarded:
             self._member_call.reading = True
 
     def on_end(self, code: int, text: str) -> None:
-        """End the client's call with the member's status."""
+        """End the client's call with the member's status, unless it is tried again."""
+        if text == REQUEST_TOO_MANY_REQUESTS.text and self._retry():
+            return
         self._call.finish(code, text)
         self._notify_ended()
+
+    def _retry(self) -> bool:
+        """Send a refused request again soon. Return False if it has no attempts or time left.
+
+        A member spares the connections that hold few requests, but all of the proxy's clients share
+        one. So the proxy spares them itself. A refused request has not been applied.
+        """
+        if self._retries == len(RETRY_SECONDS):
+            return False
+        pause, deadline = RETRY_SECONDS[self._retries], self._call.deadline
+        if deadline is not None and deadline <= time.monotonic() + pause:
+            return False
+        self._retries += 1
+        asyncio.get_running_loop().call_later(pause, self.start)
+        return True
