@@ -61,7 +61,8 @@ def member_environ(scenario: Scenario, memory_bytes: int) -> dict[str, str]:
     is_short = 0 < memory_bytes < (scenario.size + len(scenario.replicas)) * MEMBER_MEMORY_BYTES
     sets_gateways = any("-gateways" in flag for flag in scenario.flags)
     needs_more = any(re.search("gateway-[1-9]", step.target) for step in scenario.steps)
-    if is_short and not (sets_gateways or needs_more):
+    needs_standby = any(one.seconds and one.target.startswith("gateway") for one in scenario.steps)
+    if is_short and not (sets_gateways or needs_more or needs_standby):
         environ["ETCD_GATEWAYS"] = "1"
     return environ
 

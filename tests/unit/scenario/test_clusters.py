@@ -24,3 +24,10 @@ def test_members_that_share_little_memory_have_one_gateway(
     scenario = Scenario("name", "", 3, flags, Load(), (step,), replicas=replicas)
 
     assert member_environ(scenario, mebibytes << 20).get("ETCD_GATEWAYS") == gateways
+
+
+@pytest.mark.parametrize(("target", "gateways"), [("gateway-0", None), ("applier", "1")])
+def test_a_gateway_that_is_frozen_for_a_while_keeps_its_standby(target, gateways):
+    scenario = Scenario("name", "", 3, (), Load(), (Step(1, 0.0, "freeze", "m1", target, 3.0),))
+
+    assert member_environ(scenario, 512 << 20).get("ETCD_GATEWAYS") == gateways
