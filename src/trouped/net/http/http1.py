@@ -108,6 +108,7 @@ class Http1Connection:
         "_date",
         "_draining",
         "_early_data",
+        "_has_backlog",
         "_head_bytes",
         "_head_fed",
         "_header_count",
@@ -160,6 +161,7 @@ class Http1Connection:
         self._out: list[bytes] = []
         self.queued = 0  # the bytes in `_out`
         self._pending: deque[Request] = deque()
+        self._has_backlog = False  # whether `_pending` counts in the share's `incomplete`
         self._current: Request | None = None
         self._draining = False
         self._state = _OPEN
@@ -437,6 +439,19 @@ class Http1Connection:
             request = self._current = self._pending.popleft()
             self.wake_at = NEVER
             self._routes.handle(request)
+        if self._pending or self._has_backlog:
+            self._count_backlog()
+
+    def _count_backlog(self) -> None:
+        """Treat pipelined requests like an unfinished one, so that a stalled client is noticed.
+
+        They may wait behind an endless response, and would then keep their memory forever.
+        """
+        has_backlog = bool(self._pending)
+        self._share.incomplete += has_backlog - self._has_backlog
+        self._has_backlog = has_backlog
+        if has_backlog:
+            self._share.observe()
 
     def switch(self, head: bytes, protocol: Switched) -> None:
         """Send `head` as the upgrade response, and hand the connection over to `protocol`."""
@@ -546,6 +561,7 @@ class Http1Connection:
         self.release_upload()
         self.wake_at = NEVER
         self._pending.clear()
+        self._count_backlog()
         current, self._current = self._current, None
         if current is not None:
             current.cancel()

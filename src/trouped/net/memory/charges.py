@@ -56,7 +56,7 @@ class Share:
         self.kept = self.requests = 0
         self.prepared = 0  # responses that are being encoded as fast as the client reads
         self.unsent = 0  # as last measured, plus what has been queued since
-        self.incomplete = 0  # how many requests the client has begun, and is free to finish
+        self.incomplete = 0  # requests that the client is free to finish, or has pipelined
         self.moved_at = 0.0
         self._moved = 0
 
