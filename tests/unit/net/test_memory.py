@@ -460,19 +460,19 @@ def test_unfinished_header_blocks_are_charged_and_their_clients_dropped(server):
 
 
 def test_requests_behind_an_endless_response_keep_their_memory_only_until_it_is_needed(server):
-    pipelining = Http1(server).ask(rpc=WATCH).ask(2 * UNIT)
+    pipelining, modest = (Http1(server).ask(rpc=WATCH).ask(size) for size in (2 * UNIT, 1))
     server.run(2 * STALLED_SECONDS)
     assert not pipelining.closing
 
     Grpc(server).ask(2 * UNIT)
     server.run(STALLED_SECONDS + 1)
 
-    assert pipelining.closing
+    assert (pipelining.closing, modest.closing) == (True, False)
     assert len(server.calls) == 1
 
 
 def test_a_client_whose_pipelined_requests_were_all_handled_is_not_stalled(server):
-    pipelining = Http1(server).ask(count=2)
+    pipelining = Http1(server).ask(20_000, count=2)
     server.run()
     server.calls[0].reply(b"")
     for _ in range(2):  # the second must wait for memory

@@ -33,6 +33,7 @@ from trouped.net.http.messages import (
     refusal,
 )
 from trouped.net.http.routes import HttpRoutes
+from trouped.net.memory.account import FEW_REQUESTS_BYTES
 from trouped.net.memory.charges import COPIES, LARGE_BYTES, Charge, Share, Upload
 
 PENDING_MAX: Final = 16
@@ -445,9 +446,10 @@ class Http1Connection:
     def _count_backlog(self) -> None:
         """Treat pipelined requests like an unfinished one, so that a stalled client is noticed.
 
-        They may wait behind an endless response, and would then keep their memory forever.
+        They may wait behind an endless response, and would then keep their memory forever. A few
+        short ones do not count, because a connection may always have those.
         """
-        has_backlog = bool(self._pending)
+        has_backlog = bool(self._pending) and self._share.requests > FEW_REQUESTS_BYTES
         self._share.incomplete += has_backlog - self._has_backlog
         self._has_backlog = has_backlog
         if has_backlog:
