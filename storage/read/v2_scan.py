@@ -6,6 +6,7 @@ until it is complete. If a snapshot or a rewrite replaces the database meanwhile
 restarts in the new database file.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -13,6 +14,8 @@ from trouped.storage.db.v2_tree import EmptyTree, TreeReads, tree_reads
 from trouped.storage.read.scan import ScanPool, SlicedRead
 
 Write = Callable[[TreeReads | EmptyTree], Iterator[str]]
+PIECE_BYTES: Final = 256 << 10
+"""A response is kept in pieces, because one growing buffer is in memory twice while it moves."""
 STEP_COPIES: Final = 3
 """The copies of a step's text that outlast it: its parts, their join, and the freed encoding."""
 
@@ -20,8 +23,8 @@ STEP_COPIES: Final = 3
 class TreeScan(SlicedRead):
     """Lists a v2 directory in steps.
 
-    `write(reads)` yields the response text, which is collected in `body`. `index` is the v2 store's
-    index at the time of the listing.
+    `write(reads)` yields the response text, whose pieces are collected in `body`. `index` is the v2
+    store's index at the time of the listing.
     """
 
     guarded = False
@@ -31,9 +34,9 @@ class TreeScan(SlicedRead):
     def __init__(self, pool: ScanPool, floor: int, write: Write) -> None:
         super().__init__(pool, floor)
         self._write = write
-        self.body = bytearray()
+        self.body: deque[bytes] = deque()
         self.index = 0
-        self._step_bytes = 0
+        self._body_bytes = self._step_bytes = 0
 
     @property
     def in_transaction(self) -> bool:
@@ -43,13 +46,13 @@ class TreeScan(SlicedRead):
     @property
     def held_bytes(self) -> int:
         """The memory that the response takes so far."""
-        return len(self.body) + STEP_COPIES * self._step_bytes
+        return self._body_bytes + STEP_COPIES * self._step_bytes
 
     def rewind(self) -> None:
         """Extend `SlicedRead.rewind`."""
         super().rewind()
-        self.body = bytearray()
-        self._step_bytes = 0
+        self.body.clear()
+        self._body_bytes = self._step_bytes = 0
 
     def asked_revision(self) -> int:
         """Implement `SlicedRead.asked_revision`."""
@@ -60,10 +63,16 @@ class TreeScan(SlicedRead):
         reads = tree_reads(self.queries)
         self.index = reads.index()
         self.body.clear()
+        rest = bytearray()
         for text in self._write(reads):
-            self.body += text.encode()
+            rest += text.encode()
+            while len(rest) > PIECE_BYTES:
+                self.body.append(bytes(rest[:PIECE_BYTES]))
+                del rest[:PIECE_BYTES]
+            self._body_bytes = len(self.body) * PIECE_BYTES + len(rest)
             self._step_bytes = len(text)
             yield
+        self.body.append(bytes(rest))
 
     def rest(self, now: float) -> None:
         """Keep the read transaction open, even when other scans must end theirs.

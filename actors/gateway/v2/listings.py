@@ -25,7 +25,6 @@ from trouped.storage.read.reader import Reader
 from trouped.storage.read.v2_scan import TreeScan, Write
 
 RUNNING_MAX: Final = 1000
-PIECE_BYTES: Final = 256 << 10
 ADVICE: Final = "list the subdirectories one by one, or give the member more memory"
 GATE_POLL_SECONDS: Final = 0.02
 Found = Callable[[int], bytes]
@@ -138,10 +137,12 @@ class V2Listings:
         scan.close()
         self._lists.end(scan)
 
-    def _send(self, request: Request, lines: bytes, body: bytearray) -> None:
-        if len(body) <= PIECE_BYTES or request.method == "HEAD":
-            request.reply(Response(200, bytes(body), JSON, lines=lines))
+    def _send(self, request: Request, lines: bytes, body: deque[bytes]) -> None:
+        if len(body) == 1:
+            request.reply(Response(200, body.pop(), JSON, lines=lines))
             return
+        if request.method == "HEAD":
+            body.clear()
         request.begin(Response(200, content_type=JSON, lines=lines))
         _BodySender(request, body).send_more()
 
@@ -149,29 +150,30 @@ class V2Listings:
 class _BodySender:
     """Sends a complete response in pieces, as fast as its client reads."""
 
-    def __init__(self, request: Request, body: bytearray) -> None:
+    def __init__(self, request: Request, body: deque[bytes]) -> None:
         self._request = request
-        self._body = memoryview(body)
-        self._sent = 0
-        request.charge.prepare(len(body))  # one block, which is freed at the end
+        self._body = body
+        self._unsent = sum(map(len, body))
+        request.charge.prepare(self._unsent)
         request.on_close = self._free
 
     def _free(self) -> None:
         self._request.on_close = self._request.on_writable = None
-        self._body = memoryview(b"")
+        self._body.clear()
         self._request.charge.prepare(0)
 
     def send_more(self) -> None:
         """Send pieces until the client's buffer is full, and go on when it has room again."""
         request = self._request
         request.on_writable = None
-        while self._sent < len(self._body):
+        while self._body:
             if not request.writable:
                 request.on_writable = self.send_more
                 return
-            piece = self._body[self._sent : self._sent + PIECE_BYTES]
-            self._sent += len(piece)
-            request.write(bytes(piece))
+            piece = self._body.popleft()
+            self._unsent -= len(piece)
+            request.charge.prepare(self._unsent)
+            request.write(piece)
         self._free()
         request.end()
 

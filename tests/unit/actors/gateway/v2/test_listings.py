@@ -18,7 +18,7 @@ from trouped.api.v2.responses import get_texts
 from trouped.kv.v2.errors import V2Error
 from trouped.kv.v2.node import ROOT
 from trouped.net.memory.account import STALLED_SECONDS
-from trouped.storage.read import scan
+from trouped.storage.read import scan, v2_scan
 
 FILES = 20
 FILE_BYTES = 50_000
@@ -143,7 +143,24 @@ def test_a_response_is_sent_in_pieces(harness: Harness) -> None:
         pieces += 1
 
     assert len(json.loads(get.received)["node"]["nodes"]) == FILES
-    assert pieces == -(-len(get.received) // listings.PIECE_BYTES)
+    assert pieces == -(-len(get.received) // v2_scan.PIECE_BYTES)
+
+
+def test_a_response_frees_its_pieces_as_they_are_sent(harness: Harness) -> None:
+    harness.ask(get := Get())
+    before = get.charge.share.prepared
+
+    get.take()
+
+    assert get.charge.share.prepared == before - v2_scan.PIECE_BYTES > 0
+
+
+def test_the_body_of_a_head_request_is_dropped_and_not_copied(harness: Harness) -> None:
+    get = Get()
+    get.method = "HEAD"
+
+    assert harness.ask(get) == []
+    assert (get.closed, get.received, get.charge.share.prepared) == (True, b"", 0)
 
 
 def test_a_listing_waits_while_unread_responses_fill_the_memory(harness: Harness) -> None:
