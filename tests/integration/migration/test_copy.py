@@ -206,13 +206,25 @@ def test_copy_restarts_after_a_crash_and_a_compaction_that_overtakes_it_is_repor
             target.stop()
 
 
+def request_comparison(target, pool):
+    """Start `follow status`, and return its future once it has asked for a comparison."""
+    comparing = pool.submit(target.follow, "status")
+    target.wait_for(
+        lambda: target.report("status", "--compare=false")["comparisons_wanted"],
+        "the request for a comparison",
+    )
+    return comparing
+
+
 @pytest.mark.slow
 def test_frequent_compactions_of_the_source_do_not_prevent_a_comparison(tmp_path):
     with etcd_cluster(tmp_path) as source:
         (theirs,) = clients(source)
         fill(theirs, 800_000)  # hashing these takes several read transactions
         with Target(tmp_path, source) as target, ThreadPoolExecutor(1) as pool:
-            comparing = pool.submit(target.follow, "status")
+            # A compaction can stall etcd, which `status` rightly reports if it has not yet begun.
+            with target.frozen(target.members[0], "mirror"):
+                comparing = request_comparison(target, pool)
             while not comparing.done():
                 revision = target.client(target.members[0]).put(b"key", b"")
                 theirs.call(pb.CompactionRequest(revision=revision), pb.CompactionResponse)
@@ -230,11 +242,7 @@ def test_status_waits_out_a_short_stall_of_the_source_during_a_comparison(tmp_pa
         ThreadPoolExecutor(1) as pool,
     ):
         with target.frozen(target.members[0], "mirror"):  # keeps the comparison pending
-            comparing = pool.submit(target.follow, "status")
-            target.wait_for(
-                lambda: target.report("status", "--compare=false")["comparisons_wanted"],
-                "the request for a comparison",
-            )
+            comparing = request_comparison(target, pool)
             with source.frozen(source.members[0]):
                 wait([comparing], timeout=LAG_SECONDS + 1 if recovers else 30)
         done = comparing.result()
