@@ -9,7 +9,7 @@ No file stays open between steps, so segments may be released, recycled or delet
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
 from trouped.raft.errors import CompactedError
@@ -82,6 +82,7 @@ class Cursor:
         self._steps: Iterator[list[Entry]] | None = None
         self._first = 0
         self._entries: list[Entry] = []  # they start at `_first`
+        self._retried_index = 0
 
     def read(self, index: int, wanted: int) -> list[Entry]:
         """Return entries from `index` on. Takes one step if fewer than `wanted` have been read.
@@ -91,9 +92,15 @@ class Cursor:
         if self._steps is not None and 0 <= index - self._first <= len(self._entries):
             del self._entries[: index - self._first]
             self._first = index
-            with suppress(CompactedError):  # the segment that it has finished may be gone
+            try:
                 if len(self._entries) < wanted:
                     self._entries += next(self._steps)
+            except CompactedError:  # the segment that it has finished may be gone, so start over
+                if index == self._retried_index:  # the entries themselves are missing
+                    self._steps = None
+                    raise
+                self._retried_index = index
+            else:
                 return self._entries
         self._steps = None
         steps = read_back(self._wal, index, self._step_bytes)
