@@ -23,7 +23,6 @@ THRESHOLDS: Final = {
     "actors.gateway.kv.quota": "LARGE_WRITE_BYTES",
     "actors.gateway.kv.scans": "LARGE_BYTES JOIN_BYTES_MAX",
     "actors.gateway.list_queue": "SMALL_BYTES",
-    "actors.gateway.v2.listings": "PIECE_BYTES",
     "actors.gateway.v2.watches": "READ_EVENTS",
     "actors.gateway.watch.history_scan": (
         "SLICE_ROWS SLICE_ROWS_MIN SLICE_BYTES LIVE_BYTES CURSOR_BYTES FEW_ROWS_BYTES"
@@ -69,6 +68,7 @@ THRESHOLDS: Final = {
     "storage.read.range_pieces": "RUN_KEYS MERGE_KEYS RUN_BYTES",
     "storage.read.reader": "TXN_BYTES_MAX",
     "storage.read.state_hash": "_ROWS _EVENTS_BYTES",
+    "storage.read.v2_scan": "PIECE_BYTES",
     "storage.read.windows": "WINDOW_KEYS BATCH_BYTES",
 }
 _original_code = SourceFileLoader.get_code
