@@ -50,7 +50,7 @@ from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.unfinished_frames import FRAME_BYTES, UnfinishedFrames
 from trouped.net.memory.account import Account
 from trouped.net.memory.charges import LARGE_BYTES, SMALL_OUTPUT_BYTES, Charge, Share
-from trouped.net.read_turns import ReadTurns
+from trouped.net.read_turns import NEW_BYTE_SECONDS, READ_BYTES_MIN, ReadTurns
 from trouped.net.refusals import OnRefused, Refusal
 
 __all__ = ["ClientProtocol", "ClientServer"]
@@ -148,6 +148,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         "_writes",
         "connection",
         "read_bytes",
+        "seconds_per_byte",
         "timer_at",
         "transport",
         "wake_at",
@@ -155,6 +156,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
     )
 
     is_secure = False
+    is_handshaking = False  # TLS handshakes take turns of their own
     own_bytes = SOCKET_BYTES
     certificate_name = ""  # the Common Name in the client's TLS certificate
 
@@ -173,7 +175,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._paused_writing = False
         self._paused_reading = False
         self._waits_for_turn = False
-        self.read_bytes = LARGE_BYTES  # grows while the client fills it (read_turns.py)
+        self.read_bytes = READ_BYTES_MIN  # grows while the client fills it with cheap input
+        self.seconds_per_byte = NEW_BYTE_SECONDS
         self.wake_at = NEVER  # the deadline of protocol detection, or of closing
         self.timer_at = NEVER  # this protocol's earliest entry in the server's timer heap
         self.woken_at = -NEVER  # when the server last ran its timers
@@ -233,11 +236,11 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the receive buffer that all connections of the server share."""
         del sizehint
-        return self._server.buffer[: self.read_bytes]
+        return self._server.turns.buffer_for(self)
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process the bytes that were read into the shared buffer."""
-        if self.connection is None or self._lingers:
+        if self.is_handshaking or self._lingers:
             self.consume(nbytes)
         else:
             self._server.turns.has_read(self, nbytes)

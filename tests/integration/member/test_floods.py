@@ -40,7 +40,7 @@ SENDING_SECONDS: Final = 4.0
 WRITING_SECONDS: Final = 2.0
 TIMEOUT_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 0.05
-FIXED_SEEDS: Final = (7, 17, 28, 276, 384, 2032, 35216194, 44085840, 44085880)
+FIXED_SEEDS: Final = (7, 17, 28, 276, 384, 2032, 35216194, 44085840, 44085880, 934016826)
 """Heavy rounds, across the APIs. A change to the draws gives them other meanings."""
 
 

@@ -130,8 +130,10 @@ class Http1(Transport):
         if not (self.written or self.closing):
             self.protocol.resume_writing()
         while self.unsent and self.credit and not (self.paused or self.closing):
-            size = min(len(self.unsent), self.credit, 16_000)
-            self.protocol.get_buffer(-1)[:size] = self.unsent[:size]
+            self.protocol.read_bytes = 16_000  # as after the first few reads
+            buffer = self.protocol.get_buffer(-1)
+            size = min(len(self.unsent), self.credit, len(buffer))
+            buffer[:size] = self.unsent[:size]
             del self.unsent[:size]
             self.credit -= size
             self.protocol.consume(size)

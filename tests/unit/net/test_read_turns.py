@@ -3,7 +3,14 @@
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from trouped.net.read_turns import QUEUED_BYTES_MAX, READ_BYTES_MIN, SLICE_SECONDS, ReadTurns
+import pytest
+
+from tests.support.api.connections import make_server
+from tests.support.api.fake_loop import Loop, Transport
+from trouped.net.http.http2 import PREFACE, Limits
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.read_turns import QUEUED_BYTES, READ_BYTES_MIN, SLICE_SECONDS, ReadTurns
+from trouped.net.server import ClientProtocol
 
 BUFFER_BYTES = 1 << 18
 SLICE_BYTES = 2000  # the input that takes one slice
@@ -29,6 +36,7 @@ class Socket:
         False,
         SLICE_SECONDS / SLICE_BYTES,
     )
+    seconds_per_byte = byte_seconds
 
     def __init__(self, server: Server, data: bytes) -> None:
         self.server = server
@@ -82,19 +90,23 @@ def test_a_proxy_client_whose_identity_is_only_its_headers_takes_turns() -> None
     assert len(server.handled) == 3
 
 
-def test_queued_input_is_bounded() -> None:
+def test_a_crowd_waits_for_its_turns_with_little_input_each() -> None:
     server = Server()
+    reader, sizes = Socket(server, bytes(SLICE_BYTES)), []
 
-    sockets = [Socket(server, bytes(BUFFER_BYTES)) for _ in range(40)]
+    for _ in range(3000):
+        sizes.append(len(server.turns.buffer_for(reader)))
+        assert Socket(server, bytes(sizes[-1])).waits
 
-    assert sum(socket.waits for socket in sockets) == QUEUED_BYTES_MAX // BUFFER_BYTES
+    assert (sizes[0], sizes[-1]) == (BUFFER_BYTES, QUEUED_BYTES // 3000)
+    assert sum(sizes) < 7 * QUEUED_BYTES
 
 
 def test_size_of_a_read_follows_what_its_bytes_cost() -> None:
     server = Server()
     socket, sizes = Socket(server, b"x"), []
     for socket.byte_seconds in (Socket.byte_seconds, 0.0):
-        for _ in range(6):
+        for _ in range(8):
             server.turns.spent_seconds = 0.0
             socket.receive(bytes(socket.read_bytes))
         sizes.append(socket.read_bytes)
@@ -109,3 +121,35 @@ def test_only_short_input_passes_a_queue_and_only_tiny_input_a_spent_slice() -> 
 
     server.turns.spent_seconds = 0.0
     assert [Socket(server, b"x" * size).waits for size in (256, 257)] == [False, True]
+
+
+def test_a_cheap_upload_overtakes_shorter_input_that_takes_longer() -> None:
+    server = Server()
+    uploader = Socket(server, b"x")
+    uploader.byte_seconds /= 1000
+    uploader.receive(b"u" * 100 * SLICE_BYTES)
+    crowd = [Socket(server, bytes(2 * SLICE_BYTES)) for _ in range(10)]
+
+    uploader.receive(b"u" * 10 * SLICE_BYTES)
+    assert uploader.waits
+    server.due.pop()()
+
+    assert not uploader.waits
+    assert sum(socket.waits for socket in crowd) == 8
+
+
+@pytest.mark.parametrize("first", [PREFACE, b"GET / HTTP/1.1\r\n"], ids=["http2", "http1"])
+def test_the_first_input_of_a_connection_takes_its_turn_too(first: bytes) -> None:
+    loop = Loop()
+    server = make_server(loop, {}, HttpRoutes(), Limits(), loop.clock)
+    protocol = ClientProtocol(server)
+    protocol.connection_made(Transport(loop, protocol))
+    server.turns.spent_seconds = SLICE_SECONDS
+    data = first.ljust(100, b"\0")
+
+    protocol.get_buffer(-1)[: len(data)] = data
+    protocol.buffer_updated(len(data))
+
+    assert protocol.connection is None
+    loop.ready.popleft()()
+    assert protocol.connection is not None

@@ -158,6 +158,7 @@ class TlsProtocol(ClientProtocol):
         "_secured",
         "_tls",
         "certificate_name",
+        "is_handshaking",
     )
 
     is_secure = True
@@ -170,6 +171,7 @@ class TlsProtocol(ClientProtocol):
         super().__init__(server)
         self.read_bytes = _RECORD_BYTES  # grows only after the handshake (read_turns.py)
         self.certificate_name = ""
+        self.is_handshaking = True
         self._handshakes = handshakes
         self._plaintext = plaintext
         self._incoming: ssl.MemoryBIO | None = None
@@ -246,7 +248,7 @@ class TlsProtocol(ClientProtocol):
         if refusal:
             self._refuse(refusal)
             return
-        self._secured = TlsTransport(plain, tls, self._outgoing)
+        self._secured, self.is_handshaking = TlsTransport(plain, tls, self._outgoing), False
         self.transport = cast("asyncio.Transport", self._secured)
         self._resume_handshake_reads(plain)
         if incoming.pending:
