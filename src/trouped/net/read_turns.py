@@ -2,7 +2,7 @@
 
 Otherwise an iteration would handle all input of all clients before it answers any. Once the
 iteration's slice is used up, a connection queues with what it has just read, and reads no more.
-Each step handles a slice's worth of that queue, in which clients get equal time. Further input
+Each step handles a slice's worth of that queue, in which cheap input goes first. Further input
 stays in the kernel, and a connection waits only for this process's CPU, never for Raft or a disk.
 """
 
@@ -73,7 +73,8 @@ class ReadTurns:
             return
         if not queued:
             self._schedule(self._run_slice)
-        microseconds = 1 + int(nbytes * reader.seconds_per_byte * 1e6)
+        # The last bytes of a large request bear its whole cost, which says little about the next.
+        microseconds = 1 + int(min(nbytes * reader.seconds_per_byte, SLICE_SECONDS) * 1e6)
         self._waiting.push(id(reader), (reader, bytes(self._buffer[:nbytes])), microseconds)
         reader.wait_for_turn(waits=True)
 

@@ -144,7 +144,6 @@ class ClientProtocol(asyncio.BufferedProtocol):
         "_preview",
         "_server",
         "_unsent",
-        "_waits_for_turn",
         "_writes",
         "connection",
         "read_bytes",
@@ -174,7 +173,6 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._lingers = False
         self._paused_writing = False
         self._paused_reading = False
-        self._waits_for_turn = False
         self.read_bytes = READ_BYTES_MIN  # grows while the client fills it with cheap input
         self.seconds_per_byte = NEW_BYTE_SECONDS
         self.wake_at = NEVER  # the deadline of protocol detection, or of closing
@@ -255,7 +253,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
     def wait_for_turn(self, *, waits: bool) -> None:
         """Implement `TurnTaker.wait_for_turn`."""
-        self._waits_for_turn = waits
+        self._charge.share.waits_for_turn = waits
         self._update_read_pause()
 
     def received(self, nbytes: int) -> None:
@@ -472,7 +470,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def _update_read_pause(self) -> None:
         connection = self.connection
         full = isinstance(connection, Http1Connection) and not connection.reading
-        pause = (self._paused_writing or full or self._waits_for_turn) and not self._lingers
+        waits = self._charge.share.waits_for_turn
+        pause = (self._paused_writing or full or waits) and not self._lingers
         transport = self.transport
         if pause == self._paused_reading or transport is None or transport.is_closing():
             return

@@ -483,3 +483,17 @@ def test_a_client_whose_pipelined_requests_were_all_handled_is_not_stalled(serve
 
     assert server.account.waiting_uploads
     assert not pipelining.closing
+
+
+def test_an_upload_is_not_stalled_while_it_waits_for_its_turn(server):
+    waiting = Http1(server, burst=UNIT).ask(2 * UNIT)
+    server.run()
+    waiting.protocol.wait_for_turn(waits=True)
+    Grpc(server).ask(2 * UNIT)
+
+    server.run(2 * STALLED_SECONDS)
+    assert not waiting.closing
+
+    waiting.protocol.wait_for_turn(waits=False)
+    server.run(STALLED_SECONDS + 1)
+    assert waiting.closing

@@ -153,3 +153,21 @@ def test_the_first_input_of_a_connection_takes_its_turn_too(first: bytes) -> Non
     assert protocol.connection is None
     loop.ready.popleft()()
     assert protocol.connection is not None
+
+
+def test_one_expensive_input_does_not_starve_a_connection() -> None:
+    server = Server()
+    unlucky, busy = Socket(server, b"x"), Socket(server, b"x")
+    unlucky.byte_seconds = 1.0
+    unlucky.receive(b"end")
+    unlucky.byte_seconds = busy.byte_seconds
+
+    unlucky.receive(bytes(10 * SLICE_BYTES))
+    turns = 0
+    while unlucky.waits and turns < 100:
+        if not busy.waits:
+            busy.receive(bytes(SLICE_BYTES))
+        server.due.pop()()
+        turns += 1
+
+    assert 0 < turns <= 3

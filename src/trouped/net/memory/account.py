@@ -50,6 +50,7 @@ class Holder(Protocol):
     unsent: int
     incomplete: int
     moved_at: float
+    waits_for_turn: bool
 
     def measure(self, now: float) -> bool:
         """Update the fields, and return whether the connection must still be observed."""
@@ -179,8 +180,9 @@ class Account:
         """Count the unsent output, and compare the use with the capacity."""
         now, self._growth = env.monotonic(), 0
         pause, self._measured_at = now - self._measured_at, now
-        if pause > LATE_SECONDS and not self.is_idle:
-            for share in self.holders:
+        is_late = pause > LATE_SECONDS and not self.is_idle
+        for share in self.holders:
+            if is_late or share.waits_for_turn:  # neither is the client's fault
                 share.moved_at = min(now, share.moved_at + pause)
         self.holders = {share: None for share in self.holders if share.measure(now)}
         unsent = sum(share.unsent for share in self.holders)

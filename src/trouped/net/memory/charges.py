@@ -48,6 +48,7 @@ class Share:
         "requests",
         "socket",
         "unsent",
+        "waits_for_turn",
     )
 
     def __init__(self, account: Account, socket: Socket | None) -> None:
@@ -57,6 +58,7 @@ class Share:
         self.prepared = 0  # responses that are being encoded as fast as the client reads
         self.unsent = 0  # as last measured, plus what has been queued since
         self.incomplete = 0  # requests that the client is free to finish, or has pipelined
+        self.waits_for_turn = False  # whether its input is queued (read_turns.py)
         self.moved_at = 0.0
         self._moved = 0
 
