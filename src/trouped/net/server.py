@@ -305,7 +305,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         elif first.startswith(TLS_HANDSHAKE):
             assert self.transport is not None
             self.report(refusals.UNEXPECTED_TLS)
-            self.transport.close()  # as etcd does; a TLS client cannot read a plaintext error
+            self._linger(self.transport)  # no error, as in etcd; a TLS client could not read it
             return b""
         elif not PREFACE.startswith(first):
             self._start(is_http2=False)
@@ -433,12 +433,17 @@ class ClientProtocol(asyncio.BufferedProtocol):
         if self._paused_writing or transport.is_closing():
             return
         if isinstance(connection, Http1Connection):
-            self._lingers = connection.refused
+            is_sending = connection.refused
         else:  # a client that is reading sends WINDOW_UPDATEs
-            self._lingers = self._server.draining and self._has_answer_in_transit()
-        if not self._lingers:
+            is_sending = self._server.draining and self._has_answer_in_transit()
+        if is_sending:
+            self._linger(transport)
+        else:
             transport.close()
-            return
+
+    def _linger(self, transport: asyncio.Transport) -> None:
+        """Half-close the socket, and discard its further input (rule 6)."""
+        self._lingers = True
         try:
             transport.write_eof()
         except OSError:  # the client has already reset the connection

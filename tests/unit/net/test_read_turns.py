@@ -171,3 +171,19 @@ def test_one_expensive_input_does_not_starve_a_connection() -> None:
         turns += 1
 
     assert 0 < turns <= 3
+
+
+def test_a_plaintext_port_discards_the_unread_rest_of_a_tls_hello() -> None:
+    """Closing the socket with unread input would reset the connection."""
+    loop = Loop()
+    protocol = ClientProtocol(make_server(loop, {}, HttpRoutes(), Limits(), loop.clock))
+    protocol.connection_made(transport := Transport(loop, protocol))
+
+    for _ in range(2):
+        protocol.get_buffer(-1)[:READ_BYTES_MIN] = b"\x16" * READ_BYTES_MIN
+        protocol.buffer_updated(READ_BYTES_MIN)
+
+    assert (transport.at_eof, transport.closing, transport.written) == (True, False, b"")
+    loop.advance(Limits().handshake_timeout + 1)
+    loop.ready.popleft()()
+    assert transport.closing
