@@ -296,11 +296,14 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     figure: Figure,
 ) -> None:
     url, own = {"client": (member.url, GATEWAY), "metrics": (metrics, STANDBY)}[where]
-    count = "document.querySelectorAll('#events li').length"
+    compactor = view.sample("compactor")
+    # Earlier tests may have filled the list of events, which then does not grow.
+    words = f"compactor of {member.name} exited · incarnation {compactor.incarnation},"
+    shows_kill = f"document.querySelector('#events').textContent.includes('{words}')"
     browser.open(f"{url}/debug/actors")
     browser.until("document.querySelectorAll('#rows tr').length >= 8")
-    browser.until(f"{count} >= 8")
-    events = browser.evaluate(count)
+    browser.until("document.querySelectorAll('#events li').length >= 8")
+    assert not browser.evaluate(shows_kill)
     browser.evaluate("globalThis.shown = 0")
     browser.evaluate(
         "import('./actors/web/cluster.js').then(({ cluster, onChange }) => "
@@ -311,12 +314,12 @@ def test_open_page_fails_over_when_its_gateway_is_stuck(
     stick(view, own)
     began = time.monotonic()
     longest, told = 0.0, None
-    os.kill(view.sample("compactor").pid, signal.SIGKILL)
+    os.kill(compactor.pid, signal.SIGKILL)
     # The supervisor replaces the gateway after four seconds.
     while (passed := time.monotonic() - began) < 3.5 or told is None:
         assert passed < 60, "the page never shows the kill"
         longest = max(longest, browser.evaluate("performance.now() - shown") / 1000)
-        if told is None and browser.evaluate(f"{count} > {events}"):
+        if told is None and browser.evaluate(shows_kill):
             told = time.monotonic() - began
         time.sleep(0.02)
 
