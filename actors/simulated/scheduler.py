@@ -8,6 +8,7 @@ import asyncio
 import gc
 import select
 import sys
+from asyncio.tasks import _swap_current_task  # type: ignore[attr-defined]
 from collections.abc import Callable
 from contextlib import suppress
 from heapq import heappop, heappush
@@ -21,6 +22,7 @@ from trouped.environment import Random
 
 WAKE_SECONDS: Final = 0.00005
 """The shortest wait. Without it, a loop that polls would keep the clock from moving."""
+_Running = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 
 class Killed(SystemExit):
@@ -187,15 +189,14 @@ class Scheduler:
             self.when_readable(
                 descriptor, lambda: self.after(self.latency(), self._resume, thread, waits)
             )
-        loop = asyncio._get_running_loop()  # asyncio keeps one for each OS thread
-        asyncio._set_running_loop(None)
+        running = _leave_asyncio()
         try:
             if thread is self._caller:
                 self._run_others()
             else:
                 thread.greenlet.parent.switch()
         finally:
-            asyncio._set_running_loop(loop)
+            _return_to_asyncio(running)
 
     def wake(self, thread: Thread) -> None:
         """End a thread's current wait."""
@@ -250,14 +251,29 @@ class Scheduler:
     def _end(self, process: Process) -> None:
         process.is_alive = False
         self._processes.pop(process, None)
-        error, loop = process.error, asyncio._get_running_loop()
+        error, running = process.error, _leave_asyncio()
         while process.threads:
             thread, _ = process.threads.popitem()
             with suppress(Killed):  # a thread that has not begun cannot catch it
                 self._enter(thread, thread.greenlet.throw, Killed)
             thread.ended.set()
         process.error = error
-        asyncio._set_running_loop(loop)
+        _return_to_asyncio(running)
         while process.at_exit:
             _, release = process.at_exit.popitem()
             release()
+
+
+def _leave_asyncio() -> _Running:
+    """Clear and return the running loop and task. asyncio keeps them for each OS thread."""
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else _swap_current_task(loop, None)
+    asyncio._set_running_loop(None)
+    return loop, task
+
+
+def _return_to_asyncio(running: _Running) -> None:
+    loop, task = running
+    asyncio._set_running_loop(loop)
+    if loop is not None:
+        _swap_current_task(loop, task)
