@@ -2,6 +2,7 @@
 
 import asyncio
 
+from trouped.actors.simulated.polling import EventLoop
 from trouped.actors.simulated.scheduler import Machine, Scheduler
 
 
@@ -14,7 +15,7 @@ def test_a_task_that_blocks_lets_the_tasks_of_other_processes_run():
         kept.append(asyncio.current_task() is task)
 
     def main():
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=lambda: EventLoop(scheduler, lambda: 0.0)) as runner:
             runner.get_loop().run_until_complete(block())
 
     processes = [scheduler.spawn(name, Machine(), main) for name in "ab"]
