@@ -147,8 +147,7 @@ class GatewayBackend:
         They are measured only if the database is large enough for that.
         """
         bytes_max = self.scans.write_reads_bytes_max()
-        ranges = [RequestOp(request_range=each) for each in returned_ranges(request)]
-        most = len(ranges) * self._status.db_in_use_bytes
+        most = sum(1 for _ in returned_ranges(request)) * self._status.db_in_use_bytes
         if self._status.migration.is_copy or most <= bytes_max:
             write()
             return
@@ -157,6 +156,7 @@ class GatewayBackend:
             guard = self.guard
             if guard.on:  # or else the refusal would tell a stranger how large a range is
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
+            ranges = [RequestOp(request_range=each) for each in returned_ranges(request)]
             self.scans.start_measuring(call, TxnRequest(success=ranges), bytes_max, view, write)
 
         self.read(call, serve, serializable=not self.guard.on)

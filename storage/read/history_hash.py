@@ -19,7 +19,9 @@ from trouped.storage.bolt.records import KEY, Change, Entry, encode_changes, rev
 from trouped.storage.db.row_search import RowSearch
 from trouped.storage.db.store import load_blanks
 from trouped.storage.db.zero_tails import VALUE
+from trouped.storage.read.range_pieces import PAIR_BYTES
 from trouped.storage.read.scan import SlicedHash
+from trouped.storage.read.windows import RangeCursor, list_kvs
 
 ROWS_MAX: Final = 500
 BYTES_MAX: Final = 256 << 10
@@ -43,14 +45,12 @@ class HistoryHash(SlicedHash):
 
     def _hash(self, compact: int) -> Iterator[None]:
         blanks = [each for each in load_blanks(self.queries) if each <= self.at]
-        living = bool(blanks)
-        for kv in self.kvs(b"", None, values=False) if not living else ():
-            if kv is not None:
-                living = True
-                break
+        first = RangeCursor(self, b"", None, values=False, limit=1)
+        while not (blanks or first.done):
+            yield from first.read(list_kvs)
             yield
         # If no key exists, etcd's compaction is assumed to keep the keys of the compact revision.
-        kept_at = self.at if living else compact
+        kept_at = self.at if blanks or first.count else compact
         # etcd treats a blank as a change to a key with an empty name.
         blanks = [each for each in blanks if each > compact or each == blanks[-1]]
         uncompacted = row_id(compact + 1)
@@ -73,6 +73,7 @@ class HistoryHash(SlicedHash):
             while blanks and row_id(blanks[0]) < last_row:
                 insort(entries, (revision_key(blanks.pop(0)), b""))
             self._add(entries)
+            del entries  # a second copy of the rows
             yield
             if compact != self.compact_revision:
                 return
@@ -93,6 +94,7 @@ class HistoryHash(SlicedHash):
             if size >= BYTES_MAX:
                 break
         cursor.close()
+        self.held_bytes = size + len(rows) * PAIR_BYTES
         return rows
 
 

@@ -29,13 +29,11 @@ from trouped.environment import env
 from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import AUTH_OLD_REVISION, COMPACTED, EtcdError
 from trouped.kv.range import check_revision
-from trouped.kv.store import KV
 from trouped.storage.db.database import DatabaseError, no_descriptor_left, open_reader
 from trouped.storage.db.queries import Queries
 from trouped.storage.read.piece_cache import PieceCache
 from trouped.storage.read.range_counts import RangeCounts
 from trouped.storage.read.range_pieces import RangePieces
-from trouped.storage.read.windows import RangeCursor, list_kvs
 
 SECONDS_MAX: Final = 2.0
 STEP_SECONDS: Final = 0.001
@@ -311,16 +309,6 @@ class SlicedRead:
                 self._connection.execute("COMMIT")
             self._in_transaction = False
 
-    def kvs(self, key: bytes, end: bytes | None, *, values: bool = True) -> Iterator[KV | None]:
-        """Yield the key-value pairs of a range at revision `at`.
-
-        None is yielded after work that found no key, so that the caller can check its deadline.
-        """
-        cursor = RangeCursor(self, key, end, values=values)
-        while not cursor.done:
-            batch = yield from cursor.read(list_kvs)
-            yield from batch or (None,)
-
     def answer(self, request: RangeRequest) -> RangePieces:
         """Return the builder of the response to a range, which reads at revision `at`."""
         # A reference cycle would keep the response in memory until the next garbage collection.
@@ -391,11 +379,19 @@ class SlicedHash(SlicedRead):
 
     guarded = False
     by_key = False
+    can_rewind = True
 
     def __init__(self, pool: ScanPool, revision: int, floor: int) -> None:
         super().__init__(pool, floor)
         self._asked = revision
         self.hash = 0
+        self.held_bytes = 0
+        """The memory of the rows that it keeps between two steps."""
+
+    def rewind(self) -> None:
+        """Extend `SlicedRead.rewind`."""
+        super().rewind()
+        self.held_bytes = 0
 
     @property
     def hash_revision(self) -> int:

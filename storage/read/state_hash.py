@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from typing import Final
 from zlib import crc32
 
+from trouped.kv.store import KV
 from trouped.storage.db.schema import V2_EXISTS
 from trouped.storage.read.scan import SlicedHash
+from trouped.storage.read.windows import RangeCursor, list_kvs
 
 _ROWS: Final = 1000
 _EVENTS_BYTES: Final = 4 << 20
@@ -48,13 +50,17 @@ class StateHash(SlicedHash):
             last = rows[-1][0]
             yield
         self.hash = 0
-        for kv in self.kvs(b"", None):
-            if kv is not None:
-                key, value, *numbers = kv
-                text = b"%d %d %d %d %d " % (len(key), *numbers)
-                self.hash = crc32(value, crc32(key, crc32(text, self.hash)))
+        cursor = RangeCursor(self, b"", None, values=True)
+        while not cursor.done:
+            self._add((yield from cursor.read(list_kvs)))
+            self.held_bytes = len(cursor.key)
             yield
         self.hash = crc32(b"%d" % rest, self.hash)
+
+    def _add(self, kvs: list[KV]) -> None:
+        for key, value, *numbers in kvs:
+            text = b"%d %d %d %d %d " % (len(key), *numbers)
+            self.hash = crc32(value, crc32(key, crc32(text, self.hash)))
 
     def _of_tree(self, rest: int) -> int:
         """Add the v2 store to `rest`, the hash of the other state, within one read transaction.

@@ -32,10 +32,6 @@ class TxnScan(SlicedRead):
         """The memory that the response takes so far."""
         return sum([answer.held_bytes for answer in self._answers])
 
-    def discard_pieces(self) -> int:
-        """Drop the pieces that have been read so far, and return their size."""
-        return sum([len(each.take_piece()) for each in self._answers for _ in each.pieces[:]])
-
     def rewind(self) -> None:
         """Extend `SlicedRead.rewind`."""
         super().rewind()

@@ -17,7 +17,7 @@ slice, so the jobs that have a connection get half of the slices, however many w
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.list_queue import ListRead, too_large
@@ -41,9 +41,6 @@ from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import STEP_SECONDS, Scan, SlicedHash
 from trouped.storage.read.txn_scan import TxnScan
 from trouped.storage.read.write_scan import WriteScan
-
-if TYPE_CHECKING:
-    from trouped.storage.read.history_hash import HistoryHash
 
 SCANS_MAX: Final = 1000
 """The most jobs that run at once, not counting stalled ones and the first of each connection."""
@@ -82,8 +79,8 @@ class Job(Protocol):
     """A large read for one call, divided into short steps so that other calls run in between."""
 
     @property
-    def read(self) -> Scan | TxnScan | WriteScan | None:
-        """The read, if it builds a response in memory."""
+    def read(self) -> Scan | TxnScan | WriteScan | SlicedHash:
+        """The read, whose memory counts like that of a list."""
 
     def ready(self) -> bool:
         """Whether the client's connection has room for the output of another step.
@@ -96,9 +93,6 @@ class Job(Protocol):
 
     def finish(self, call: Call) -> None:
         """Answer the call."""
-
-    def close(self) -> None:
-        """Release the job's database connection. A later step acquires one again."""
 
 
 class Scans:
@@ -181,7 +175,6 @@ class Scans:
             self._took[call.path].append(env.monotonic() - now)
         else:
             self.start(call, job)
-            self._lists.stepped(scan)
 
     def _may_answer(self, call: Call, view: View, now: float) -> bool:
         """Whether a read may run in `view`: the view's slice has time left, and the client room."""
@@ -241,6 +234,7 @@ class Scans:
             each.has_flow(connection) for each in (self._jobs, self._parked, self._backlog)
         )
         _push(self._jobs if is_first else self._backlog, call, job)
+        self._lists.stepped(job.read)  # it may have taken a first step in the caller's view
         self._began[call] = env.monotonic()
         self._schedule()
 
@@ -262,10 +256,9 @@ class Scans:
         elif self._gate.is_contested and self._gate.action(call) is not Action.PASS:
             self._await_verdict(call, job)
         elif not job.ready():
-            if read is not None:
-                self._lists.stall(read)
+            self._lists.stall(read)
             self._stall(call, job)
-        elif read is not None and isinstance(call, Call) and not self._lists.may_step(read):
+        elif isinstance(call, Call) and not self._lists.may_step(read):
             self._stall(call, job)
             self._lists.wait(read, call.resume)
         else:
@@ -278,16 +271,15 @@ class Scans:
             _push(self._jobs, call, job)
             self._schedule()
 
-        job.close()
+        job.read.close()
         self._stalled += 1
         self._gate.stops(call, resume, TIMEOUT if isinstance(job, _WriteResponseJob) else CORRUPT)
 
     def _work(self, call: Call, job: Job) -> None:
         try:
             is_done = job.step()
-            if job.read is not None:
-                self._account(job.read)
-            if not is_done and job.read is not None and not job.read.has_connection:
+            self._account(job.read)
+            if not is_done and not job.read.has_connection:
                 _push(self._parked, call, job)
                 return
             if self._parked:
@@ -295,8 +287,7 @@ class Scans:
             if not is_done:
                 _push(self._jobs, call, job)
                 return
-            if job.read is not None:
-                self._lists.end(job.read)  # the response counts as unsent output from here on
+            self._lists.end(job.read)  # the response counts as unsent output from here on
             job.finish(call)
         except Exception as error:  # noqa: BLE001
             self._end(call, job)
@@ -312,10 +303,8 @@ class Scans:
             raise EtcdError(RESPONSE_TOO_LARGE if is_applied else self._lists.refusal(ADVICE))
 
     def _end(self, call: Call, job: Job) -> None:
-        job.close()
-        if job.read is not None:
-            self._lists.end(job.read)
-            job.read.rewind()  # an unfinished read is a reference cycle, and the GC may be off
+        self._lists.end(job.read)
+        job.read.rewind()  # an unfinished read is a reference cycle, and the GC may be off
         began = self._began.pop(call)
         if isinstance(job, _WriteResponseJob):
             job.ended()
@@ -326,7 +315,7 @@ class Scans:
     def _stall(self, call: Call, job: Job) -> None:
         """Suspend a job until its client reads or disconnects."""
         self._slow.add(call)
-        job.close()
+        job.read.close()
         self._stalled += 1
 
         def resume() -> None:
@@ -368,7 +357,6 @@ class _UnaryJob:
         self._header = header
         self._call = call
         self.step = scan.step
-        self.close = scan.close
 
     def ready(self) -> bool:
         return self._call.has_room()
@@ -398,40 +386,33 @@ class _WriteResponseJob(_UnaryJob):
 
 
 class _HashJob:
-    read = None
-
-    def __init__(self, scan: SlicedHash | HistoryHash, finished: Finished) -> None:
-        self._scan = scan
+    def __init__(self, scan: SlicedHash, finished: Finished) -> None:
+        self.read = scan
         self._finished = finished
         self.step = scan.step
-        self.close = scan.close
 
     def ready(self) -> bool:
         return True
 
     def finish(self, call: Call) -> None:
-        scan = self._scan
+        scan = self.read
         self._finished(scan.revision, scan.hash, scan.compact_revision, scan.hash_revision)
 
 
 class _MeasuringJob:
-    """Reads what a write would read, without keeping it, and then lets the write proceed."""
-
-    read = None
+    """Reads what a write would read, and then lets the write proceed."""
 
     def __init__(self, scan: TxnScan, bytes_max: int, write: Callable[[], None]) -> None:
-        self._scan = scan
+        self.read = scan
         self._bytes_max = bytes_max
-        self._size = 0
         self._write = write
-        self.close = scan.close
 
     def ready(self) -> bool:
         return True
 
     def step(self) -> bool:
         try:
-            is_done = self._scan.step()
+            is_done = self.read.step()
         except EtcdError:  # a revision is unavailable; the state machine decides if that matters
             return True
         self.check_size()
@@ -439,8 +420,7 @@ class _MeasuringJob:
 
     def check_size(self) -> None:
         """Raise EtcdError if the pairs that have been read so far are too large."""
-        self._size += self._scan.discard_pieces()
-        if self._size > self._bytes_max:
+        if self.read.held_bytes > self._bytes_max:
             raise EtcdError(too_large(self._bytes_max, WRITE_ADVICE))
 
     def finish(self, call: Call) -> None:
@@ -454,7 +434,6 @@ class _StreamJob:
         self.read = self._scan = scan
         self._header = header
         self._call = call
-        self.close = scan.close
 
     def ready(self) -> bool:
         return self._call.has_room()

@@ -1,6 +1,7 @@
 """Lists share the memory for clients: they take turns, and what can never fit is refused."""
 
 import random
+import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import permutations
@@ -28,7 +29,15 @@ from trouped.kv.write_reads import returned_ranges
 from trouped.net.memory.account import STALLED_SECONDS
 from trouped.policy.memory import GATEWAY_BYTES
 from trouped.storage.db.database import READER_CACHE_KIB
-from trouped.storage.read import events, range_pieces, reader, scan, windows
+from trouped.storage.read import (
+    events,
+    history_hash,
+    piece_cache,
+    range_pieces,
+    reader,
+    scan,
+    windows,
+)
 from trouped.transport.shm.table import Cell, SharedTable, State
 
 GATEWAYS: Final = ("gateway-0", "gateway-1")
@@ -338,6 +347,40 @@ def test_a_write_proceeds_only_if_what_it_reads_fits(
     member.run()
 
     assert (bool(written), caller.status is None) == (fits, fits)
+
+
+@pytest.mark.parametrize("kind", ["write", "history hash", "state hash"])
+def test_a_crowd_of_other_long_reads_is_served_within_the_capacity(
+    member: Member, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    begin_scan = reader.View.begin_scan  # a write takes one step in the caller's view
+    monkeypatch.setattr(reader.View, "begin_scan", lambda view, read, _: begin_scan(view, read, 0))
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.STEP_SECONDS", 60.0)
+    monkeypatch.setattr(piece_cache, "KEYS_MIN", KEYS)  # as with large values, none are shared
+    monkeypatch.setattr(history_hash, "ROWS_MAX", 40)
+    monkeypatch.setattr(windows, "WINDOW_KEYS", 40)
+    scans, answers = member.scans[0], []
+    reads = TxnRequest(success=[{"request_range": ALL | {"limit": 40}}] * 2)
+    member.callers += (Caller(member.memories[0]) for _ in range(40))
+
+    def answer(*found: int) -> None:
+        answers.append(found)
+
+    tracemalloc.start()
+    for caller in member.callers:
+        with member.driver.reader.view() as view:
+            if kind == "write":
+                scans.start_measuring(caller, reads, CAPACITY, view, answer)
+            elif kind == "history hash":
+                scans.start_hash(caller, 0, view, answer)
+            else:
+                scans.start_state_hash(caller, 0, answer)
+    member.run()
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert (len(answers), len(set(answers))) == (40, 1)
+    assert peak < 3 * CAPACITY
 
 
 def test_a_write_that_reads_little_does_not_queue_behind_lists(

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace as Namespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRe
 from trouped.kv.errors import COMPACTED, EtcdError, Status
 from trouped.storage.read import scan as scan_module
 from trouped.storage.read import windows
+from trouped.storage.read.piece_cache import PieceCache
 
 
 class Loop:
@@ -68,11 +70,13 @@ class Caller:
 
 
 class Job:
-    """A fake job that takes a given number of steps."""
+    """A fake job that takes a given number of steps. It is its own read."""
 
-    read = None
+    held_bytes = 0
+    has_connection = True
 
     def __init__(self, steps: int, error: EtcdError | None = None) -> None:
+        self.read = self
         self.steps = steps
         self.stepped = 0
         self.room = True
@@ -94,13 +98,13 @@ class Job:
     def close(self) -> None:
         self.closings += 1
 
+    rewind = close
+
 
 class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
-        self.scans = Scans(
-            None, None, self.loop.call_soon, gateway_account(), open_gate(), lambda: None
-        )  # type: ignore[arg-type]
+        self.scans = scans_of(Namespace(reader=Namespace(pieces=PieceCache())), self.loop)
 
     def start(self, job: Job, connection: object = None) -> Caller:
         caller = Caller(connection)
