@@ -25,12 +25,20 @@ class TxnScan(SlicedRead):
         self._request = request
         self._succeeded = True
         self._answers: list[RangePieces] = []
+        self._discarded_bytes = 0
         self._done = False
 
     @property
     def held_bytes(self) -> int:
         """The memory that the response takes so far."""
         return sum([answer.held_bytes for answer in self._answers])
+
+    def discard_pieces(self) -> int:
+        """Drop the pieces that have been read, and return the size of all since the scan began."""
+        for answer in self._answers:
+            while answer.pieces:
+                self._discarded_bytes += len(answer.take_piece())
+        return self._discarded_bytes
 
     def rewind(self) -> None:
         """Extend `SlicedRead.rewind`."""
@@ -43,7 +51,7 @@ class TxnScan(SlicedRead):
 
     def work(self) -> Iterator[None]:
         """Implement `SlicedRead.work`."""
-        self._answers = []
+        self._answers, self._discarded_bytes = [], 0
         self._succeeded = yield from all_hold(self, self._request.compare)
         for asked in chosen_ranges(
             self._request, self._succeeded, self.revision, self.compact_revision

@@ -210,12 +210,12 @@ class Scans:
         scan = self._reader.scan_txn(TxnRequest(success=readable), view.applied_index)
         scan.guarded = False
         job = _MeasuringJob(scan, bytes_max, write)
-        if self._may_answer(call, view, env.monotonic()) and view.begin_scan(
-            scan, self._view_deadline
-        ):
+        may_begin = self._may_answer(call, view, env.monotonic())
+        if may_begin and view.begin_scan(scan, self._view_deadline):
             job.check_size()
             self._call_soon(guarded(call, write))  # deferred, because it may open a view
         else:
+            scan.discard_pieces()
             self.start(call, job)
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
@@ -400,7 +400,7 @@ class _HashJob:
 
 
 class _MeasuringJob:
-    """Reads what a write would read, and then lets the write proceed."""
+    """Reads what a write would read, without keeping it, and then lets the write proceed."""
 
     def __init__(self, scan: TxnScan, bytes_max: int, write: Callable[[], None]) -> None:
         self.read = scan
@@ -420,7 +420,7 @@ class _MeasuringJob:
 
     def check_size(self) -> None:
         """Raise EtcdError if the pairs that have been read so far are too large."""
-        if self.read.held_bytes > self._bytes_max:
+        if self.read.discard_pieces() > self._bytes_max:
             raise EtcdError(too_large(self._bytes_max, WRITE_ADVICE))
 
     def finish(self, call: Call) -> None:

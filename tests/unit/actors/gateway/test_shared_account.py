@@ -383,6 +383,19 @@ def test_a_crowd_of_other_long_reads_is_served_within_the_capacity(
     assert peak < 3 * CAPACITY
 
 
+def test_a_write_is_measured_while_a_large_response_is_unread(member: Member) -> None:
+    listed = member.ask(RangeRequest(**ALL, limit=100))
+    member.run(reading=False)
+    caller: Any = Caller(member.memories[0])
+    reads, written = TxnRequest(success=[{"request_range": ALL | {"limit": 100}}]), []
+
+    with member.driver.reader.view() as view:
+        member.scans[0].start_measuring(caller, reads, CAPACITY, view, lambda: written.append(True))
+    member.run(reading=False)
+
+    assert (written, listed.unsent > 100 * VALUE_BYTES) == ([True], True)
+
+
 def test_a_write_that_reads_little_does_not_queue_behind_lists(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
