@@ -259,6 +259,19 @@ def test_contended_lock_or_empty_election_is_no_failure(
     assert three.findings() == []
 
 
+@pytest.mark.parametrize("method", ["AuthStatus", "Alarm"])
+@pytest.mark.parametrize(
+    ("code", "found"), [("Canceled", []), ("Unavailable", ["critical requests-failing m2"])]
+)
+def test_probes_that_doctor_has_abandoned_are_no_outage(
+    three: Figures, method: str, code: str, found: list[str]
+) -> None:
+    failed = {"method": method, "code": code, "count": 5, "of": 7}
+    three.vitals("m2")["requests"]["failed"] = [failed]
+
+    assert three.findings() == found
+
+
 def test_client_with_the_longest_queue_at_all_members_is_named(three: Figures) -> None:
     three.vitals("m1")["queued"] = [{"client": "etl", "count": 300}]
     three.vitals("m2")["queued"] = [

@@ -22,8 +22,15 @@ SERVER_CODES: Final = frozenset(
     ("Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss")
 )
 TIMEOUTS: Final = ("DeadlineExceeded", "Canceled")
-ORDINARY: Final = {"Lock": TIMEOUTS, "Campaign": TIMEOUTS, "Leader": ("Unknown",)}
-"""Not failures: a client has stopped waiting for its turn, or an election has no leader."""
+ORDINARY: Final = {
+    "Lock": TIMEOUTS,
+    "Campaign": TIMEOUTS,
+    "Leader": ("Unknown",),
+    "AuthStatus": ("Canceled",),
+    "Alarm": ("Canceled",),
+}
+"""Not failures: a client has stopped waiting for its turn, an election has no leader, or `doctor`
+has abandoned a repeated probe of a slow member. A probe that fails has a finding of its own."""
 SERVER_FAILURES: Final = 3, 0.05
 CLIENT_FAILURES: Final = 10, 0.5
 """The least number of failures, and their least share of a method's calls.
