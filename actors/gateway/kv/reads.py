@@ -220,7 +220,7 @@ class Reads:
         if call.closed:
             return
         if self.gate.is_contested and self.gate.stops(
-            call, partial(self.add, call, serve, serializable=index is None)
+            call, partial(self._resume, call, serve, index)
         ):
             return
         try:
@@ -232,6 +232,10 @@ class Reads:
                 call.fail(INVALID_AUTH_TOKEN)
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
+
+    def _resume(self, call: Waiter, serve: Serve[Waiter], index: int | None) -> None:
+        if not call.closed:  # a refused call is no longer charged, so no queue may keep it
+            self.add(call, serve, serializable=index is None)
 
     def ask_again(self) -> None:
         """Send a new ReadIndex for all waiting reads, after a loss or a change of leader."""

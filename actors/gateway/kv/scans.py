@@ -268,7 +268,10 @@ class Scans:
     def _await_verdict(self, call: Call, job: Job) -> None:
         def resume() -> None:
             self._stalled -= 1
-            _push(self._jobs, call, job)
+            if call.closed:  # a refused call is no longer charged, so no queue may keep it
+                self._end(call, job)
+            else:
+                _push(self._jobs, call, job)
             self._schedule()
 
         job.read.close()

@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from tests.support.actors.gateway_parts import make_reads
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.api.auth.tokens import TokenAheadError
-from trouped.kv.errors import COMPACTED, LEADER_CHANGED, TIMEOUT, EtcdError, Status
+from trouped.kv.errors import COMPACTED, CORRUPT, LEADER_CHANGED, TIMEOUT, EtcdError, Status
+from trouped.policy.egress import Outlet, Trust
 
 TIMEOUT_SECONDS = 7.0
 
@@ -68,6 +70,16 @@ class Harness:
 @pytest.fixture
 def harness() -> Harness:
     return Harness()
+
+
+def test_a_read_that_the_gate_refuses_is_not_queued_again(harness: Harness) -> None:
+    harness.reads.gate = EgressGate(lambda: Trust.DISPUTED, 0.0)
+    asker = harness.ask(serializable=True)
+    asker.outlet = Outlet.READ
+
+    harness.reads.flush(0.0)
+
+    assert (asker.outcomes, len(harness.reads)) == ([CORRUPT], 0)
 
 
 def test_reads_of_one_iteration_share_a_read_index(harness: Harness) -> None:

@@ -11,10 +11,12 @@ import pytest
 from tests.support.actors.accounts import gateway_account
 from tests.support.actors.gateway_parts import open_gate
 from tests.support.storage.database_driver import filled
+from trouped.actors.gateway.egress_gate import EgressGate
 from trouped.actors.gateway.kv.scans import SCANS_MAX, Scans
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
-from trouped.kv.errors import COMPACTED, EtcdError, Status
+from trouped.kv.errors import COMPACTED, CORRUPT, EtcdError, Status
+from trouped.policy.egress import Outlet, Trust
 from trouped.storage.read import scan as scan_module
 from trouped.storage.read import windows
 from trouped.storage.read.piece_cache import PieceCache
@@ -129,6 +131,16 @@ def test_one_slice_runs_per_loop_iteration(harness: Harness) -> None:
     assert first == (1, None)
     assert caller.outcome == "done"
     assert (job.closings, len(harness.scans), len(harness.loop.due)) == (1, 0, 0)
+
+
+def test_a_scan_that_the_gate_refuses_is_not_queued_again(harness: Harness) -> None:
+    harness.scans._gate = EgressGate(lambda: Trust.DISPUTED, 0.0)
+    caller = harness.start(Job(3))
+    caller.outlet = Outlet.READ
+
+    harness.loop.run_once()
+
+    assert (caller.outcome, len(harness.scans)) == (CORRUPT, 0)
 
 
 def test_scans_run_round_robin(harness: Harness) -> None:
