@@ -31,6 +31,7 @@ class ObservedRaftNode(RaftNode):
         super()._build_write_path(recovered)
         member, check, wal = self.member, self.member.cluster.raft, recovered.wal
         write, sync, send = self._disk.write, wal.sync, self._sender.send
+        send_to_applier = self._apply_queue._send
 
         def checked_write(entries, hard_state) -> None:
             if entries:
@@ -50,7 +51,12 @@ class ObservedRaftNode(RaftNode):
                 check.sending(member, message)
             send(messages)
 
+        def checked_send_to_applier(message, items) -> bool:
+            member.cluster.messages.sending_to_applier(member, message)
+            return send_to_applier(message, items)
+
         self._disk.write, wal.sync, self._sender.send = checked_write, noted_sync, checked_send
+        self._apply_queue._send = checked_send_to_applier
         self.durable_state, self.durable_index = wal.hard_state, wal.last_index
         self.core, self.raft = self._node, self._raft
         member.node, member.id = self, recovered.member_id

@@ -26,10 +26,6 @@ class MessageCheck:
 
     def sent(self, member: Member, sender: str, receiver: str, message: object) -> None:
         match message:
-            case messages.Apply():
-                last = message.first_index + len(message.terms) - 1
-                assert last <= member.node.durable_index, f"entry {last} is applied before its sync"
-                self._cluster.history.committed(message)
             case messages.ReadIndex():
                 self._asks((member.run_dir, sender), message.id)
             case messages.ReadStates():
@@ -42,6 +38,13 @@ class MessageCheck:
                 member.world.note("snapshot recorded", member)
             case messages.ProposeChange() if sender == "transport":
                 self._proposes_for_joiner(member, message)
+
+    def sending_to_applier(self, member: Member, message: object) -> None:
+        """Take entries before they reach the edge, which may drop them and deliver later ones."""
+        if isinstance(message, messages.Apply):
+            last = message.first_index + len(message.terms) - 1
+            assert last <= member.node.durable_index, f"entry {last} is applied before its sync"
+            self._cluster.history.committed(message)
 
     def _asks(self, gateway: tuple, read_id: int) -> None:
         # Otherwise the answer to a gateway's predecessor could confirm a later read.
