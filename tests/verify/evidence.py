@@ -63,7 +63,8 @@ class Evidence:
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
         report = yield
         if report.failed:
-            self._keep(report.nodeid, f"{report.longreprtext}\n{report.capstdout}")
+            texts = report.longreprtext, report.capstdout, report.capstderr
+            self._keep(report.nodeid, "\n".join(texts))
         return report
 
     @pytest.hookimpl(wrapper=True)

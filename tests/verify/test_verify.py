@@ -18,7 +18,7 @@ PASSED = '<testcase name="a"><property name="amount of kills" value="700"/></tes
 FAILED = '<testcase name="b"><property name="amount of kills" value="5"/><failure/></testcase>'
 SKIPPED = '<testcase name="c"><skipped message="no a|b&#10;here"/></testcase>'
 FAILING_TEST = """
-import pathlib, random, tempfile, pytest
+import os, pathlib, random, tempfile, pytest
 from trouped.pytest_trouped.member import Member
 
 README = pathlib.Path("README.md").read_text()
@@ -27,6 +27,7 @@ README = pathlib.Path("README.md").read_text()
 def test_it():
     choice = random.random()
     with tempfile.TemporaryDirectory() as folder, Member(pathlib.Path(folder)):
+        os.write(2, b"the cause".upper())
         pytest.fail(f"chose {choice}")
 """
 
@@ -139,6 +140,7 @@ def test_a_failure_keeps_its_log_and_a_seed_that_repeats_it(tmp_path: Path, monk
         assert "raft-node" in log.read_text()
         failure = log.with_name("failure.txt").read_text()
         assert failure.startswith(f"{repeating.VARIABLE}={repeating.SEED} ")
+        assert "THE CAUSE" in failure
         choices.append(re.search(r"chose 0\.\d+", failure)[0])
 
     assert choices[0] == choices[1]
