@@ -25,7 +25,8 @@ ROOT = Path(__file__).parents[3]
     ],
 )
 def test_a_figure_is_measured_without_and_with_replicas(figure: str) -> None:
-    command = [sys.executable, "-m", "benchmarks.replicas", "--quick", figure]
+    # The default share means 5,400 services, whose renewals alone can saturate two slow cores.
+    command = [sys.executable, "-m", "benchmarks.replicas", "--quick", "--share=0.03", figure]
 
     row = subprocess.check_output(command, cwd=ROOT, text=True).strip().splitlines()[-1]
 
