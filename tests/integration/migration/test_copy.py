@@ -217,6 +217,7 @@ def request_comparison(target, pool):
 
 
 @pytest.mark.slow
+@pytest.mark.alone  # etcd holds each put while it hashes, but fails it after 7 s
 def test_frequent_compactions_of_the_source_do_not_prevent_a_comparison(tmp_path):
     with etcd_cluster(tmp_path) as source:
         (theirs,) = clients(source)
