@@ -20,7 +20,6 @@ from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
 from trouped.kv.migration.state import Comparison, Phase, Verb
 from trouped.net.client.errors import CallError
 
-HASH_SECONDS: Final = 300.0
 CATCH_UP_SECONDS: Final = 30.0
 QUICK_HASH_SECONDS: Final = 1.0
 """The longest time for which writes are made to wait for a comparison."""
@@ -122,11 +121,9 @@ class Hashes:
 
     async def _hash_both(self, revision: int = 0, at_least: int = 0) -> Comparison | None:
         """Return None if a compaction has interfered, or the source's member is behind."""
-        request, began = pb.HashKVRequest(revision=revision), self._now()
+        began = self._now()
         try:
-            theirs = await self._source.request(
-                "Maintenance/HashKV", request, pb.HashKVResponse, HASH_SECONDS
-            )
+            theirs = await self._source.hash_kv(revision)
         except CallError as error:
             if error.text not in (COMPACTED.text, FUTURE_REV.text):
                 raise

@@ -46,6 +46,7 @@ from trouped.policy.migration.identity import Position, Trust
 REFUSAL_SECONDS: Final = 0.2
 """The pause before a server that has failed its verification is asked again."""
 SAME_MEMBER_TRIES: Final = 64
+HASH_SECONDS: Final = 300.0
 
 
 def _now() -> float:
@@ -116,7 +117,7 @@ class Source:
             except CallError as error:
                 failure = error
             if addresses > 1 or failure.code == Code.UNAVAILABLE:
-                session.connection.close()
+                self._client.upstream.give_up(session.connection)
             if isinstance(failure, DivergedError):
                 break
         self._refused_until = _now() + REFUSAL_SECONDS
@@ -262,6 +263,17 @@ class Source:
         session = await self.verified(needs_history=needs_history)
         call = ask(session, method, request, kind, seconds)
         return await self._checked(call, is_linearizable=method == "KV/Range")
+
+    async def hash_kv(self, revision: int) -> pb.HashKVResponse:
+        """Return the source's hash.
+
+        etcd applies nothing while it hashes, so other calls may time out. Closing the connection
+        for that would lose the hash, and the next attempt would stall the source again.
+        """
+        session, request = await self.verified(), pb.HashKVRequest(revision=revision)
+        with self._client.upstream.keeping(session.connection):
+            call = ask(session, "Maintenance/HashKV", request, pb.HashKVResponse, HASH_SECONDS)
+            return await self._checked(call)
 
     async def open(
         self,

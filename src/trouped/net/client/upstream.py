@@ -12,7 +12,8 @@ reopen watches on the new connection.
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -53,6 +54,7 @@ class Upstream:
         self._config = config
         self._log = log
         self._connection: GrpcClientConnection | None = None
+        self._kept: list[GrpcClientConnection] = []
         self._waiting: list[Ready] = []
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -81,6 +83,20 @@ class Upstream:
             self._connection.close()
         self._connection = None
         self._wake_waiters()
+
+    @contextmanager
+    def keeping(self, connection: GrpcClientConnection) -> Iterator[None]:
+        """Keep a connection open for a call that stalls its member, while that answers pings."""
+        self._kept.append(connection)
+        try:
+            yield
+        finally:
+            self._kept.remove(connection)
+
+    def give_up(self, connection: GrpcClientConnection) -> None:
+        """Close a connection whose member does not serve, unless it is being kept."""
+        if connection not in self._kept:
+            connection.close()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -169,12 +185,11 @@ class Upstream:
         if not connection.lost:
             await self._retire(connection)
 
-    @staticmethod
-    async def _retire(connection: GrpcClientConnection) -> None:
+    async def _retire(self, connection: GrpcClientConnection) -> None:
         """After failover, close the old connection when it has no calls or fails a probe."""
-        while connection.has_calls:
+        while connection.has_calls and not connection.lost:
             if await _why_not_serving(connection, LAST_PROBE_SECONDS):
-                break
+                self.give_up(connection)
             await asyncio.sleep(PROBE_SECONDS)
         connection.close()
 
