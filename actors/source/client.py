@@ -117,7 +117,7 @@ class Source:
             except CallError as error:
                 failure = error
             if addresses > 1 or failure.code == Code.UNAVAILABLE:
-                self._client.upstream.give_up(session.connection)
+                await self._client.upstream.give_up(session.connection)
             if isinstance(failure, DivergedError):
                 break
         self._refused_until = _now() + REFUSAL_SECONDS

@@ -17,6 +17,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from google.protobuf.empty_pb2 import Empty
+
 from trouped.etcdpb.rpc_pb2 import MemberListRequest, MemberListResponse
 from trouped.kv.errors import Code
 from trouped.net.client.calls import parse, unary_within
@@ -86,16 +88,16 @@ class Upstream:
 
     @contextmanager
     def keeping(self, connection: GrpcClientConnection) -> Iterator[None]:
-        """Keep a connection open for a call that stalls its member, while that answers pings."""
+        """Keep a connection open for a call that stalls its member, while that is running."""
         self._kept.append(connection)
         try:
             yield
         finally:
             self._kept.remove(connection)
 
-    def give_up(self, connection: GrpcClientConnection) -> None:
+    async def give_up(self, connection: GrpcClientConnection) -> None:
         """Close a connection whose member does not serve, unless it is being kept."""
-        if connection not in self._kept:
+        if not (connection in self._kept and await _is_running(connection)):
             connection.close()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -189,7 +191,7 @@ class Upstream:
         """After failover, close the old connection when it has no calls or fails a probe."""
         while connection.has_calls and not connection.lost:
             if await _why_not_serving(connection, LAST_PROBE_SECONDS):
-                self.give_up(connection)
+                await self.give_up(connection)
             await asyncio.sleep(PROBE_SECONDS)
         connection.close()
 
@@ -224,3 +226,12 @@ async def _why_not_serving(connection: GrpcClientConnection, seconds: float) -> 
         if error.code in _NOT_SERVING:
             return error.text or Code(error.code).name
     return ""
+
+
+async def _is_running(connection: GrpcClientConnection) -> bool:
+    """Make a call that needs neither a quorum nor the store. etcd would punish frequent pings."""
+    try:
+        await unary_within(connection, "Health/Check", Empty(), LAST_PROBE_SECONDS)
+    except CallError as error:
+        return error.code not in _NOT_SERVING
+    return True

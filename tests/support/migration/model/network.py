@@ -43,6 +43,8 @@ class Address:
     def __init__(self, server, kind="direct"):
         self.server, self.kind = server, kind
         self.hangs_until = 0.0
+        self.stalls_until = 0.0
+        """Until then it answers nothing but health checks."""
         self.connections = []
 
     def cut(self):
@@ -128,6 +130,8 @@ class Call:
     async def _travel(self):
         address, now = self._connection.address, asyncio.get_running_loop().time
         await asyncio.sleep(random.uniform(0.0005, 0.003))
+        while now() < address.stalls_until and "Health" not in self._path:
+            await asyncio.sleep(0.05)
         while now() < address.hangs_until or (address.server is None and not self._connection.lost):
             await asyncio.sleep(0.05)
 
