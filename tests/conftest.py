@@ -2,6 +2,7 @@
 
 import gc
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Generator
@@ -113,6 +114,16 @@ def pytest_collection(session: pytest.Session) -> None:
 def pytest_collection_finish() -> None:
     """Spare the garbage collector the modules and thousands of test items, which all stay alive."""
     gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _load_generator(request: pytest.FixtureRequest) -> None:
+    """Build the load generator before slow tests. Its first build can outlast their timeouts."""
+    go_load = sys.modules.get("benchmarks.load.go_load")
+    has_slow = any(item.get_closest_marker("slow") for item in request.session.items)
+    if go_load and has_slow and shutil.which("go"):
+        go_load.program()
+        _started.clear()  # the first test has not started this process
 
 
 @pytest.hookimpl(tryfirst=True)
