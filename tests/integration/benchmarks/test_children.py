@@ -26,7 +26,8 @@ with (
     running(member.endpoint, Options(op="put", in_flight=1, rate=10, seconds=120)),
 ):
     print("loaded", flush=True)
-    time.sleep(120)
+    for _ in range(1200):  # a signal that arrives just before a sleep is handled only after it
+        time.sleep(0.1)
 """
 BENCHMARKS = (
     *("maintenance", "costs.scale", "features.compaction", "features.leases"),
