@@ -4,5 +4,5 @@ The packages `actors`, `storage`, `supervisor`, `transport` and `docs` are folde
 repository. Comments name files by their path within this package, such as `kv/machine.py`.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 """The version of trouped itself, also read by setup.cfg. `kv/version.py` has etcd's versions."""

@@ -19,11 +19,13 @@ COMMITS: Final = {
     "0.6": "f509c89",
     "0.7": "749297a",
     "0.8": "4290fae",
+    "0.9": "91338fc5",
 }
-LATEST: Final = tuple(COMMITS)[-1]
-PEERS: Final = tuple(version for version in COMMITS if version >= "0.8")
+VERSIONS: Final = tuple(COMMITS)
+LATEST: Final = VERSIONS[-1]
+PEERS: Final = VERSIONS[VERSIONS.index("0.8") :]
 """The releases that can share a cluster with this one."""
-WITH_BACKUP: Final = tuple(version for version in COMMITS if version >= "0.3")
+WITH_BACKUP: Final = VERSIONS[VERSIONS.index("0.3") :]
 """The releases with a sample of a continuous backup."""
 PROBED_MODULES: Final = dict.fromkeys(COMMITS, "trouped.supervisor.root") | {
     "0.1": "supervisor.root"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.upgrade.releases import PEERS
+from tests.compat.upgrade.releases import LATEST
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.storage.db.database import FIRST_FILE, generation
@@ -15,7 +15,7 @@ TXNS, PUTS = 120, 100
 EVERYTHING = pb.RangeRequest(key=b"0", range_end=b"1", count_only=True, serializable=True)
 
 
-@pytest.mark.parametrize("version", PEERS[:1])
+@pytest.mark.parametrize("version", [LATEST])
 def test_an_old_member_gets_it_as_a_snapshot_and_opens_it_after_a_downgrade(
     released: Callable[[str], str], tmp_path: Path, version: str
 ) -> None:
