@@ -356,11 +356,12 @@ class Scan(SlicedRead):
     def chunks(self, header: Callable[[int], bytes]) -> Iterator[bytes]:
         """Yield the RangeStreamResponses that are ready and were not yielded before.
 
-        The final response, yielded once the scan is done, also contains `header(revision)` and the
-        fields `more` and `count`.
+        The response with the last keys also contains `header(revision)` and the fields `more` and
+        `count`, because Kubernetes stops reading once it has a page. Only the end of the scan shows
+        which keys are the last, so the newest piece is held back until then.
         """
         pieces = self._answer.pieces
-        while len(pieces) > self._done:  # the last one goes into the final response
+        while len(pieces) > 1:
             self.can_rewind = False
             yield _streamed(self._answer.take_piece())
         if self._done:

@@ -550,6 +550,20 @@ def test_a_stream_adds_up_to_the_range(
     assert chunks[-1].header.revision == driver.machine.revision
     assert (chunks[-1].count, chunks[-1].more) == (1200, 0 < limit < 1200)
     assert len(chunks) > 1 or limit == 1
+    assert all(chunk.kvs for chunk in chunks)
+    driver.close()
+
+
+@pytest.mark.usefixtures("tiny_steps")
+def test_a_stream_that_ends_with_deleted_keys_has_no_empty_chunk(tmp_path: Path) -> None:
+    driver, keys = filled(tmp_path), numbered(1200)
+    driver.put(*keys)
+    driver.delete(keys[10], "kez")
+
+    chunks = streamed(driver, RangeRequest(key=b"key", range_end=b"kez"))
+
+    assert all(chunk.kvs for chunk in chunks)
+    assert chunks[-1].count == 10
     driver.close()
 
 
