@@ -194,7 +194,8 @@ class GatewayBackend:
 
         def serve(view: View, call: Call) -> None:
             self.guard.check_root(call, view)
-            self.backups.start(call, view.cluster_version() or "", partial(authorize, view.auth))
+            version = view.cluster_version() or ""
+            self.backups.start(call, self.header, version, partial(authorize, view.auth))
 
         if allows_stale:
             self._read_own_state(call, serve)

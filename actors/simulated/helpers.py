@@ -116,7 +116,7 @@ class Helper:
         from trouped.storage.bolt.save import spill
 
         with exporting(database) as export:
-            self._output.write(export.size.to_bytes(8))
+            self._output.write(export.preamble)
             spill(export.chunks, self._input, Headroom(database, log), os.getppid())
 
     def _measure_usage(self, database: Path) -> None:

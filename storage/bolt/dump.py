@@ -75,6 +75,12 @@ class Export(NamedTuple):
     size: int
     chunks: Iterator[bytes]
 
+    @property
+    def preamble(self) -> bytes:
+        """The size and the revision, in 8 bytes each, which a gateway needs before the chunks."""
+        revision, _ = self.position
+        return self.size.to_bytes(8) + revision.to_bytes(8)
+
 
 @contextmanager
 def exporting(directory: Path) -> Iterator[Export]:

@@ -2,7 +2,7 @@
 
 A gateway actor runs this program as a separate process, so that the gateway's other clients are not
 delayed. The arguments are the directories of the database and the Raft log, and the gateway's
-process id. Standard output is a pipe, which gets the backup's size in 8 bytes, and then the backup.
+process id. Standard output is a pipe, which gets `Export.preamble`, and then the backup.
 
 A slow client must not keep the read transaction open. If the pipe drains slowly, the rest of the
 backup goes to the *spill file*, as soon as the volume has room for it. That file is passed in place
@@ -43,7 +43,7 @@ _PIPE_BYTES: Final = 1 << 20
 
 def stream(export: Export, pipe: int, headroom: Headroom) -> Iterable[bytes]:
     """Write a backup to a pipe until its reader proves slow; return the chunks to spill."""
-    os.write(pipe, export.size.to_bytes(8))
+    os.write(pipe, export.preamble)
     os.set_blocking(pipe, False)
     left, began, waited = export.size, env.monotonic(), 0.0
     for chunk in export.chunks:

@@ -49,7 +49,7 @@ NOT_CURRENT: Final = (
     "lost, `troupectl snapshot save --allow-stale`"
 )
 BLOB_BYTES: Final = 255 << 10
-_SIZE_BYTES: Final = 8
+_PREAMBLE_BYTES: Final = 16  # storage/bolt/dump.py
 _REASON_BYTES: Final = 4096
 
 
@@ -58,6 +58,7 @@ class _Order:
     """A client's request for a backup."""
 
     call: Call
+    header: Callable[[int], bytes]
     version: str
     authorize: Callable[[], None]
     gate: EgressGate
@@ -109,12 +110,19 @@ class Backups:
     def __len__(self) -> int:
         return len(self._running) + len(self._waiting)
 
-    def start(self, call: Call, version: str, authorize: Callable[[], None] = lambda: None) -> None:
+    def start(
+        self,
+        call: Call,
+        header: Callable[[int], bytes],
+        version: str,
+        authorize: Callable[[], None] = lambda: None,
+    ) -> None:
         """Stream a backup as SnapshotResponses, or queue the call until there is room.
 
-        `authorize()` is called once the content is fixed. If it raises EtcdError, nothing is sent.
+        Each has `header(revision)` for the backup's revision. `authorize()` is called once the
+        content is fixed. If it raises EtcdError, nothing is sent.
         """
-        self._waiting.append(_Order(call, version, authorize, self._gate))
+        self._waiting.append(_Order(call, header, version, authorize, self._gate))
         self._begin_waiting()
 
     def _begin_waiting(self) -> None:
@@ -205,7 +213,7 @@ class _Backup:
         from tempfile import TemporaryFile  # imported late: most gateways never make a backup
 
         self.began = env.monotonic()
-        self.size = 0
+        self.size = self._revision = 0
         self.stalled_since = inf
         self.is_freed = False
         self.call = order.call
@@ -266,7 +274,7 @@ class _Backup:
     def _send(self) -> None:
         """Send the next blob if it is complete, or pause if the client is not reading."""
         if not self.size:
-            self._read_size()
+            self._read_preamble()
             return
         if not self.call.has_room(BLOB_BYTES):
             self._loop.remove_reader(self._pipe.fileno())
@@ -282,7 +290,7 @@ class _Backup:
             response = SnapshotResponse(
                 remaining_bytes=max(0, left - len(blob)), blob=blob, version=self._order.version
             )
-            self.call.send(response.SerializeToString())
+            self.call.send(self._order.header(self._revision) + response.SerializeToString())
             if self._sent == self.size:
                 self._end("")
 
@@ -292,9 +300,9 @@ class _Backup:
         elif not self._pipe.closed:
             self.abort()
 
-    def _read_size(self) -> None:
-        self.size = int.from_bytes(self._read(_SIZE_BYTES))
-        if self.size:
+    def _read_preamble(self) -> None:
+        if preamble := self._read(_PREAMBLE_BYTES):
+            self.size, self._revision = int.from_bytes(preamble[:8]), int.from_bytes(preamble[8:])
             try:
                 self._order.authorize()
             except EtcdError as error:

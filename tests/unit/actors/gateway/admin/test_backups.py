@@ -25,6 +25,7 @@ from trouped.actors.gateway.admin.backups import (
     Backups,
 )
 from trouped.actors.gateway.listeners import is_fatal
+from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import NO_LEADER, USER_EMPTY, Code, EtcdError, Status
 from trouped.storage.bolt.headroom import EXHAUSTED, Headroom
@@ -33,6 +34,7 @@ from trouped.storage.bolt.records import KEY, decode_changes
 from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.e2e
+HEADER = HeaderWriter(1, 2)
 NO_RAFT_LOG = Path("/nonexistent")
 MODULE = "trouped.actors.gateway.admin.backups"
 
@@ -120,7 +122,7 @@ def test_a_client_gets_a_whole_backup(
     )
 
     before, call.writable = children(), not is_slow
-    backups.start(call, "3.7.0")
+    backups.start(call, HEADER, "3.7.0")
     if is_slow:
         until(loop, lambda: not children() - before)  # the read transaction has ended
         call.writable = True
@@ -134,6 +136,7 @@ def test_a_client_gets_a_whole_backup(
     for one in blobs:
         left -= len(one.blob)
         assert (one.remaining_bytes, one.version) == (left, "3.7.0")
+    assert {one.header.revision for one in call.sent} == {301}
     assert (len(sha.blob), sha.remaining_bytes) == (32, 0)
     (tmp_path / "file").write_bytes(b"".join(one.blob for one in call.sent))
     with BoltFile(tmp_path / "file") as file:
@@ -167,7 +170,7 @@ def test_a_client_that_does_not_read_is_waited_for(
     )
     call.writable = False
 
-    backups.start(call, "")
+    backups.start(call, HEADER, "")
     until(loop, lambda: call.on_drain is not None)
 
     assert not call.sent
@@ -187,9 +190,9 @@ def test_a_disconnect_leaves_no_process_or_file_behind(
     files = set(os.listdir("/proc/self/fd"))
     early, late = Caller(loop), Caller(loop)
     late.writable = False
-    backups.start(late, "")
+    backups.start(late, HEADER, "")
     until(loop, lambda: late.on_drain is not None)
-    backups.start(early, "")
+    backups.start(early, HEADER, "")
     assert children() - before
 
     waiting: list[str] = []
@@ -217,7 +220,7 @@ def test_backups_over_the_limit_are_queued(
     calls = [Caller(loop) for _ in range(WRITERS_MAX + 1)]
 
     for call in calls:
-        backups.start(call, "")
+        backups.start(call, HEADER, "")
 
     *running, waiting = calls
     assert waiting.on_close is None  # not started
@@ -232,7 +235,7 @@ def stall(backups: Backups, loop: asyncio.AbstractEventLoop, count: int) -> list
     calls = [Caller(loop) for _ in range(count)]
     for call in calls:
         call.writable = False
-        backups.start(call, "")
+        backups.start(call, HEADER, "")
     until(loop, lambda: all(call.on_drain for call in calls))
     return calls
 
@@ -248,7 +251,7 @@ def test_stalled_backups_do_not_delay_the_next_and_can_resume(
     )
     (stalled,) = stall(backups, loop, 1)
 
-    backups.start(call, "")
+    backups.start(call, HEADER, "")
     until(loop, lambda: call.closed)
     stalled.writable = True
     stalled.on_drain()
@@ -268,7 +271,7 @@ def test_the_longest_stalled_backup_is_cancelled_to_make_room(
     older, newer = stall(backups, loop, 1) + stall(backups, loop, 1)
     monkeypatch.setattr(f"{MODULE}.FILES_MAX", 2)
 
-    backups.start(call, "")
+    backups.start(call, HEADER, "")
     until(loop, lambda: call.closed)
 
     assert (older.outcome, newer.outcome) == ((Code.ABORTED, STALLED), None)
@@ -317,7 +320,7 @@ def test_nothing_is_sent_to_a_client_that_lost_access_meanwhile(
     def refuse() -> None:
         raise EtcdError(USER_EMPTY)
 
-    backups.start(call, "", refuse)
+    backups.start(call, HEADER, "", refuse)
     until(loop, lambda: call.closed)
 
     assert (call.outcome, call.sent, len(backups)) == (USER_EMPTY, [], 0)
@@ -329,7 +332,7 @@ def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_
         tmp_path, NO_RAFT_LOG, loop, log, open_gate(), lambda: None
     )  # there is no database
 
-    backups.start(call, "")
+    backups.start(call, HEADER, "")
     until(loop, lambda: call.closed)
 
     code, text = call.outcome
@@ -352,7 +355,7 @@ def test_an_io_error_in_the_spill_file_is_fatal(loop, directory, monkeypatch, st
     loop.set_exception_handler(lambda _, context: failures.append(context["exception"]))
     backups = Backups(directory, NO_RAFT_LOG, loop, Log(), open_gate(), lambda: None)
 
-    loop.call_soon(backups.start, call, "")
+    loop.call_soon(backups.start, call, HEADER, "")
     until(loop, lambda: bool(failures))
 
     assert is_fatal(failures[0])
