@@ -48,7 +48,7 @@ _DECLARED: Final = {
         },
         reads_slots={
             "raft-node": "member_id cluster_id term leader is_leader committed_index sole_voter "
-                         "no_space sync_since_ns",
+                         "no_space sync_since_ns early_index lease_deadline_ns",
             "applier": "applied_index revision work_ns auth generation pruned_to no_space v2_index "
                        "long_reads_rest_until_ns",
             "gateway": "ready turns connections traffic_bytes kept_bytes list_queued_ns",

@@ -13,12 +13,7 @@ from typing import Final
 from trouped.actors.gateway.admin.auth_size import AuthSizeLimit
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
-from trouped.actors.gateway.kv.catch_up import (
-    CATCH_UP_SECONDS,
-    WATCH_CATCH_UP_SECONDS,
-    CatchUp,
-    CatchUps,
-)
+from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp, CatchUps
 from trouped.actors.gateway.kv.lazy_follower import LazyFollower
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls, lease_clock
 from trouped.actors.gateway.kv.own_requests import Outcome
@@ -137,6 +132,7 @@ class LocalDispatcher:
             actor.later,
             lambda: status.leader != 0,
             timeout=timeout,
+            is_cut_off=timeouts.is_cut_off,
             clock=lease_clock,
             granted_ttl=self._granted_ttl,
             when_current=self._read_leases_sum,
@@ -273,26 +269,24 @@ class LocalDispatcher:
         reads.add(call, serve, serializable=fresh)
         self._actor.schedule_flush()
 
-    def catch_up(self, done: Callable[[], None]) -> bool:
+    def catch_up(self, done: Callable[[Status | None], None]) -> bool:
         """Implement `Dispatcher.catch_up`."""
-        if not self._can_catch_up(WATCH_CATCH_UP_SECONDS):
+        if self._status.is_sole_voter:
             return False
-        self._read_then_end(self.catch_ups.begin(done, WATCH_CATCH_UP_SECONDS))
+        self._read_then_end(self.catch_ups.begin(done))
         return True
 
     def _can_end_lag(self) -> bool:
-        """Whether a catch-up helps a local read. A leader lags only by what it has committed."""
-        status = self._status
-        if status.is_leader and status.applied_index >= status.committed_index:
-            return False
-        return self._can_catch_up(CATCH_UP_SECONDS)
+        """Whether the member may be behind, and a linearizable read may succeed soon.
 
-    def _can_catch_up(self, seconds: float) -> bool:
-        """Whether the member may be behind, and a linearizable read may succeed in `seconds`."""
+        A leader lags only by what it has committed.
+        """
         status = self._status
         if status.is_sole_voter or not status.leader:
             return False
-        return not self.reads.is_stalled(env.monotonic(), seconds)
+        if status.is_leader and status.applied_index >= status.committed_index:
+            return False
+        return not self.reads.is_stalled(env.monotonic(), CATCH_UP_SECONDS)
 
     def _read_then_end(self, waiter: CatchUp) -> None:
         self.probe(waiter, lambda view, _: waiter.end(), serializable=False)

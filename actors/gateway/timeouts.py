@@ -12,8 +12,8 @@ A linearizable read that times out across a change of leader fails with "leader 
 Raft drops pending ReadIndex requests when the leader changes.
 
 The module also decides when to end the streams that require a leader: after three election timeouts
-(NO_LEADER_TIMEOUTS) without a leader. For `troupectl explain`, it remembers when the member had no
-leader, and when the gateway stalled.
+(NO_LEADER_TIMEOUTS) without a leader. It decides when to refuse keep-alives too. For `troupectl
+explain`, it remembers when the member had no leader, and when the gateway stalled.
 """
 
 from collections import deque
@@ -21,6 +21,7 @@ from math import inf
 from typing import Final
 
 from trouped.actors.shared.member_status import SharedMemberStatus
+from trouped.environment import env
 from trouped.kv.errors import (
     LEADER_CHANGED,
     TIMEOUT,
@@ -28,6 +29,7 @@ from trouped.kv.errors import (
     TIMEOUT_DUE_TO_LEADER_FAIL,
     Status,
 )
+from trouped.policy.renewals import may_have_new_leader
 
 NO_LEADER_TIMEOUTS: Final = 3
 PERIODS_KEPT: Final = 64
@@ -73,6 +75,27 @@ class Timeouts:
         """
         limit = NO_LEADER_TIMEOUTS * self._election_timeout
         return self._led_at is not None and now - self._led_at >= limit
+
+    def is_cut_off(self, now: float) -> bool:
+        """Whether this member cannot renew leases, while another one may be able to.
+
+        A leader whose disk hangs does not learn that it has been replaced. Its clients must move
+        before their leases expire, which the request timeout would not leave them time for.
+        """
+        status = self._status
+        if status.leader == status.member_id:
+            expired_seconds = (env.boottime_ns() - status.raft.lease_deadline_ns) / 1e9
+            if expired_seconds < self._election_timeout:
+                return False
+        elif status.leader or not self.is_leaderless(now):
+            return False
+        voters = {*status.members} - {*status.learners}
+        active = [peer for peer in status.transport.peers() if peer.active_since_ns]
+        return may_have_new_leader(
+            len(voters),
+            [peer.applied_index for peer in active if peer.id in voters],
+            max(status.committed_index, status.raft.early_index),
+        )
 
     def leaderless_periods(self, now: float) -> list[tuple[float, float]]:
         """Return the start and end of the latest times without a leader. Any thread may call it.

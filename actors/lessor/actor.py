@@ -81,9 +81,8 @@ class LessorActor(Actor):
         super().__init__(context)
         config = context.config
         self._extension_ns = config.election_timeout_ms * (NANOSECONDS // 1000)
-        checkpoints = config.has_feature("LeaseCheckpoint")
         self._file = ClockFile(context.run_dir / "leases")
-        self._core = Lessor(self._file, checkpoint_ns=CHECKPOINT_NS if checkpoints else 0)
+        self._core = Lessor(self._file, checkpoint_ns=CHECKPOINT_NS)
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
         self._term = 0  # the term in which this lessor is primary, or 0
         self._synced = 0  # all lease changes up to this index are known

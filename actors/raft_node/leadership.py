@@ -43,6 +43,7 @@ class Leadership:
         actor, leader = self._actor, self._node.raft.lead
         if leader:
             actor.count(RaftMetric.LEADER_CHANGES)
+        self._shared.lease_deadline_ns = env.boottime_ns()
         self.role_status.publish(self._node)
         if self._node.is_leader:
             own = (entry.index for entry in entries if entry.term == self.term)
@@ -72,6 +73,7 @@ class Leadership:
         """
         grant = self.lease.answered(context, self.term, self.term_first_index)
         if grant is not None and self._node.is_leader:
+            self._shared.lease_deadline_ns = max(self._shared.lease_deadline_ns, grant.deadline_ns)
             self._send_grant(grant)
 
     def _send_grant(self, grant: Grant) -> None:

@@ -87,6 +87,14 @@ class RaftState(SharedState):
     )
     """The last entry that this leader has let followers commit early; 0 once it has a successor."""
 
+    lease_deadline_ns = Slot(
+        HEARD_ROWS.stop + 1,
+        ordering=Ordering.NONE,
+        if_stale="A keep-alive is refused one retry later. No actor may act for the leader on it.",
+        why_shared="The writer is blocked in fdatasync while it matters.",
+    )
+    """When the leader lease ends (CLOCK_BOOTTIME); before a term's first, when the term began."""
+
     sole_voter = Slot(
         Cell.SHARED + 6,
         ordering=Ordering.DATABASE,

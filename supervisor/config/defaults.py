@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 DEFAULT_NAME: Final = FLAGS["name"].default
 GATES_WITH_EFFECT: Final = frozenset(
-    {"CompactHashCheck", "InitialCorruptCheck", "LeaseCheckpoint", "StopGRPCServiceOnDefrag"}
+    {"CompactHashCheck", "InitialCorruptCheck", "StopGRPCServiceOnDefrag"}
 )
 
 
@@ -176,10 +176,6 @@ def _warnings(config: Config) -> Entries:
         if not url.is_secure and config.client_cert_auth:
             ignored = "--client-cert-auth is enabled; ignoring client cert auth for this URL"
             found.append((f"{text} {ignored}", shown))
-    gates = config.feature_gates
-    if gates["LeaseCheckpoint"] and not gates["LeaseCheckpointPersist"]:
-        text = "Detected that checkpointing is enabled without persistence."
-        found.append((f"{text} Consider enabling feature gate LeaseCheckpointPersist", {}))
     if config.name == DEFAULT_NAME:
         text = (
             "it isn't recommended to use default name, please set a value for --name. Note that "

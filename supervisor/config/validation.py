@@ -265,12 +265,6 @@ def _check_features(config: Config) -> None:
             "distributed tracing configurition is not valid: "
             f"(tracing sampling rate must be {limit})"
         )
-    gates = config.feature_gates
-    if gates["LeaseCheckpointPersist"] and not gates["LeaseCheckpoint"]:
-        raise ConfigError(
-            "enabling feature gate LeaseCheckpointPersist requires enabling feature gate "
-            "LeaseCheckpoint"
-        )
     interval = config.compact_hash_check_time_seconds
     if interval <= 0:
         shown = format_duration(round(interval * SECOND))

@@ -25,7 +25,7 @@ FEATURE_CHOICES = {
     "auto-compaction-retention": ("0", "0", "3s"),
     "watch-progress-notify-interval": ("1s", "10m"),
     "corrupt-check-time": ("0s", "0s", "4s"),
-    "feature-gates": ("", "LeaseCheckpoint=true,CompactHashCheck=true", "InitialCorruptCheck=true"),
+    "feature-gates": ("", "CompactHashCheck=true", "InitialCorruptCheck=true"),
     "compact-hash-check-time": ("3s",),
     "auth-token-ttl": (5, 300),
     "bcrypt-cost": (4,),

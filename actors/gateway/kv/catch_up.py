@@ -1,23 +1,26 @@
-"""Lets a request wait briefly until this member has applied every acknowledged write.
+"""Lets a request wait until this member has applied every acknowledged write.
 
 Any member, even the leader, may apply a write later than the member that acknowledged it. A watch
 that starts "now" would then begin before the client's own last write. It therefore waits for a
-linearizable read, but not for long, because a watch must also work without a quorum.
+linearizable read, and fails if that does.
 
 Some clients write without waiting for the response to their watch. The gateway's writes therefore
-wait too, or the watch could begin after a write that was sent later.
+wait too, or the watch could begin after a write that was sent later. They wait only briefly,
+because they may not need what the read lacks, such as a migration's source.
 """
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from trouped.kv.errors import Status
+from trouped.net.containment import INTERNAL_ERROR
 
 CATCH_UP_SECONDS: Final = 0.25
 """The longest wait of a request that may be answered from older state (lazy_follower.py)."""
-WATCH_CATCH_UP_SECONDS: Final = 1.0
-"""The longest wait of a watch that starts "now"."""
+WRITE_HOLD_SECONDS: Final = 1.0
+"""The longest wait of a write behind a watch that starts "now"."""
 OWN_STATE_CATCH_UP_SECONDS: Final = 2.0
 """The longest wait of a hash, or of a backup that may be stale."""
 
@@ -25,21 +28,24 @@ OWN_STATE_CATCH_UP_SECONDS: Final = 2.0
 class CatchUp:
     """Stands in for the call of a linearizable read, and calls `done` once, whatever happens."""
 
-    def __init__(self, done: Callable[[], None]) -> None:
+    def __init__(self, done: Callable[[Status | None], None]) -> None:
+        """`done` gets the error if the read has failed."""
         self._done = done
         self.closed = False
 
-    def end(self) -> None:
-        """Stop waiting, because the read was served or is taking too long."""
+    def end(self, failure: Status | None = None) -> None:
+        """Stop waiting, because the read has ended or is taking too long."""
         if not self.closed:
             self.closed = True
-            self._done()
+            self._done(failure)
 
-    def fail(self, _: Status) -> None:
-        """Stop waiting, because the read has failed."""
-        self.end()
+    def fail(self, status: Status) -> None:
+        """Implement `Waiter.fail`."""
+        self.end(status)
 
-    abort = end
+    def abort(self) -> None:
+        """Stop waiting after an unexpected exception."""
+        self.end(INTERNAL_ERROR)
 
 
 def try_linearizable(
@@ -48,7 +54,7 @@ def try_linearizable(
     done: Callable[[], None],
 ) -> None:
     """Call `done` once a linearizable read has been served, has failed or is taking too long."""
-    waiter = CatchUp(partial(later, 0.0, done))
+    waiter = CatchUp(lambda _: later(0.0, done))
     later(OWN_STATE_CATCH_UP_SECONDS, waiter.end)
     read(waiter, lambda _view, _waiter: waiter.end(), serializable=False)
 
@@ -58,21 +64,23 @@ class CatchUps:
 
     def __init__(self, later: Callable[[float, Callable[[], None]], None]) -> None:
         self._later = later
-        self.held: list[Callable[[], None]] | None = None
+        self.held: deque[Callable[[], None]] | None = None
         """The writes that wait for the newest catch-up; None if writes need not wait."""
 
-    def begin(self, done: Callable[[], None], seconds: float) -> CatchUp:
-        """Return a catch-up that ends within `seconds`. It calls `done`, then the held writes."""
-        held: list[Callable[[], None]] = []
+    def begin(self, done: Callable[[Status | None], None]) -> CatchUp:
+        """Return a catch-up that calls `done` with its outcome, and then the held writes."""
+        held: deque[Callable[[], None]] = deque()
 
         def release() -> None:
-            done()
             newer, self.held = None if self.held is held else self.held, None
-            for write in held:
-                write()
+            while held:
+                held.popleft()()
             self.held = newer
 
+        def end(failure: Status | None) -> None:
+            done(failure)
+            release()
+
         self.held = held
-        waiter = CatchUp(partial(self._later, 0.0, release))
-        self._later(seconds, waiter.end)
-        return waiter
+        self._later(WRITE_HOLD_SECONDS, release)
+        return CatchUp(lambda failure: self._later(0.0, partial(end, failure)))

@@ -8,7 +8,6 @@ a bulk load, so its first read waits only if committed entries are unapplied.
 """
 
 from collections.abc import Callable
-from functools import partial
 
 from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, CatchUp
 from trouped.actors.gateway.kv.reads import Reads
@@ -41,7 +40,7 @@ class LazyFollower:
             if not self._can_catch_up():
                 reads.may_lag = False
                 return False
-            waiter = CatchUp(partial(self._later, 0.0, self._release))
+            waiter = CatchUp(lambda _: self._later(0.0, self._release))
             self._later(CATCH_UP_SECONDS, waiter.end)
             self._catch_up(waiter)
         self._waiting.append(done)

@@ -11,6 +11,8 @@ Rules:
    If the lease exists there, the gateway asks the lessor again.
 4. A request that is still unanswered after the request timeout fails as in etcd, with "no leader"
    or "request timed out".
+5. An unanswered renewal fails with "no leader" as soon as the member is cut off from the leader
+   (`Timeouts.is_cut_off`), so that its client tries another member.
 
 Request ids start at a random number, so a restarted gateway does not mistake a response to its
 previous process for a response to a new request.
@@ -105,6 +107,7 @@ class LeaseCalls:
         has_leader: Callable[[], bool],
         *,
         timeout: float,
+        is_cut_off: Callable[[float], bool],
         clock: Callable[[], float],
         granted_ttl: Callable[[int], int],
         when_current: Callable[[Callable[[int | None], None]], None],
@@ -127,6 +130,7 @@ class LeaseCalls:
         self._read = read
         self._later = later
         self._has_leader = has_leader
+        self._is_cut_off = is_cut_off
         self._timeout = timeout
         self._next_id = env.random().getrandbits(62)
         self.queued: list[_Request] = []
@@ -190,6 +194,7 @@ class LeaseCalls:
         ids: list[int] = []
         leases: list[int] = []
         kinds = bytearray()
+        is_cut_off = any(request.deadline for request in requests) and self._is_cut_off(now)
         for request in requests:
             if not request.deadline:
                 request.deadline = now + self._timeout
@@ -198,6 +203,9 @@ class LeaseCalls:
                 continue
             elif request.deadline <= now:
                 self._time_out(request)
+                continue
+            elif is_cut_off and request.kind == _RENEW:
+                request.fail(NO_LEADER)
                 continue
             request.asked = now
             self._in_flight[request.id] = request

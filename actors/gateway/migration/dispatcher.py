@@ -14,7 +14,6 @@ from typing import Final
 
 from trouped.actors.gateway.dispatcher import LocalDispatcher
 from trouped.actors.gateway.kv import own_requests
-from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.actors.gateway.kv.reads import Serve
 from trouped.actors.gateway.kv.write_queue import Receiver
@@ -39,6 +38,7 @@ from trouped.kv.errors import (
     REQUEST_TOO_MANY_REQUESTS,
     TIMEOUT,
     EtcdError,
+    Status,
 )
 from trouped.kv.migration.state import MigrationState, Phase, Step, Verb, encode_step, has_ended
 from trouped.net.client.errors import CallError, UnreachableError
@@ -254,11 +254,11 @@ class MigrationDispatcher:
 
         self.start(call, work, getattr(call, "request_size", 0))
 
-    def catch_up(self, done: Callable[[], None]) -> bool:
+    def catch_up(self, done: Callable[[Status | None], None]) -> bool:
         """Let a watch that starts "now" begin after the client's own writes to the source."""
-        if self.replica.is_promoted or self.relay.is_source_down:
+        if self.replica.is_promoted:
             return self.local.catch_up(done)
-        waiter = self.local.catch_ups.begin(done, 4 * CATCH_UP_SECONDS)
+        waiter = self.local.catch_ups.begin(done)
         self.probe(waiter, lambda view, _: waiter.end(), serializable=False)
         return True
 

@@ -6,7 +6,6 @@ They have no timeout of their own.
 
 import asyncio
 from collections.abc import Callable
-from math import inf
 from typing import Final
 
 from trouped.actors.gateway.dispatcher import DROPPED
@@ -53,12 +52,6 @@ class Relay:
         self._waiting: list[asyncio.Future[tuple[int, int]]] = []
         self._prober: asyncio.Task[None] | None = None
         self._held_bytes = 0
-        self._probe_failed_at = -inf
-
-    @property
-    def is_source_down(self) -> bool:
-        """Whether the source has recently failed to answer a read's question."""
-        return asyncio.get_running_loop().time() < self._probe_failed_at + PROBE_SECONDS
 
     def refusal(self) -> errors.Status | None:
         """Return why clients cannot be served, if they cannot."""
@@ -120,11 +113,9 @@ class Relay:
                 async with asyncio.timeout(PROBE_SECONDS):
                     needed = await self._probe()
             except CallError, TimeoutError:  # the mirror reports why, and the reads time out
-                self._probe_failed_at = asyncio.get_running_loop().time()
                 await asyncio.sleep(RETRY_SECONDS)
                 self._waiting += [waiter for waiter in due if not waiter.done()]
                 continue
-            self._probe_failed_at = -inf
             for waiter in due:
                 if not waiter.done():
                     waiter.set_result(needed)

@@ -47,6 +47,7 @@ class Proposals:
         self._remind = remind
         self._dropped = dropped
         self._batches: deque[bytes] = deque()
+        self._urgent_count = 0  # at the front of `_batches`
         self._waiting_bytes = 0
         self._others: list[MsgProp] = []
         self._has_dropped_copy = False
@@ -55,9 +56,10 @@ class Proposals:
         """Whether `submit` has a proposal to submit."""
 
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
-        """Queue a batch of one of this member's actors. An urgent batch goes to the front."""
+        """Queue a batch of one of this member's actors. Urgent ones go first, in their order."""
         if urgent:
-            self._batches.appendleft(batch)
+            self._batches.insert(self._urgent_count, batch)
+            self._urgent_count += 1
         else:
             self._batches.append(batch)
         self._waiting_bytes += len(batch)
@@ -83,6 +85,8 @@ class Proposals:
                 self._keep_waiting()
                 break
             self._waiting_bytes -= len(batches.popleft())
+            if self._urgent_count:
+                self._urgent_count -= 1
         if self._others:
             others, self._others = self._others, []
             for proposal in others:
@@ -139,3 +143,4 @@ class Proposals:
         while self._waiting_bytes > MEMORY_BYTES_MAX and len(self._batches) > 1:
             self._waiting_bytes -= len(self._batches.pop())
             self._dropped(1)
+        self._urgent_count = min(self._urgent_count, len(self._batches))

@@ -135,11 +135,11 @@ class Dispatcher[V](Protocol):
     ) -> None:
         """Queue a read that serves no client's data. It never skips or adds a ReadIndex."""
 
-    def catch_up(self, done: Callable[[], None]) -> bool:
+    def catch_up(self, done: Callable[[Status | None], None]) -> bool:
         """Call `done` once this member has applied every write that any member has acknowledged.
 
-        `done` is also called if that takes too long, as it does without a quorum. Returns False,
-        and never calls `done`, if there is nothing to wait for.
+        This is a linearizable read, and `done` gets its error if it fails. Returns False, and never
+        calls `done`, if there is nothing to wait for.
         """
 
     def ask_lessor[T](self, kind: int, lease: int, answer: LeaseAnswer[T], token: T) -> None:
@@ -176,7 +176,7 @@ class Backend(Dispatcher[View], Protocol):
     def end_lag(self, done: Callable[[], None]) -> bool:
         """Like `catch_up`, but only if the member has been delaying entries for lack of clients.
 
-        A serializable `read` does this by itself.
+        It waits only briefly, and never fails. A serializable `read` does this by itself.
         """
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:

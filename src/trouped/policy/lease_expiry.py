@@ -1,8 +1,8 @@
 """Decides when leases expire. This is the I/O-free logic of the lessor actor.
 
 The state machine stores leases but has no clock. The lessor therefore keeps a timer (`Clock`) for
-each lease, and proposes a revocation through Raft when the timer runs out. It can also propose a
-*checkpoint*, which stores a lease's remaining TTL so that a new leader does not restart the full
+each lease, and proposes a revocation through Raft when the timer runs out. It also proposes
+*checkpoints*, which store a lease's remaining TTL so that a new leader does not restart the full
 TTL. The caller passes the current time in nanoseconds.
 
 Rules, following etcd's lessor:
@@ -17,8 +17,11 @@ Rules, following etcd's lessor:
    machine applies its revocation.
 3. At most 16 revocations are in flight, and at most 1,000 start per second. An unanswered
    revocation is retried after 3 seconds.
-4. If a lease has a stored checkpoint, a renewal first clears the checkpoint through the Raft log.
-   Otherwise a new leader would give the renewed lease only the checkpointed TTL.
+4. A lease is checkpointed whenever it has gone another five minutes without a renewal, so short and
+   often renewed leases cost no write. At most 1,000 checkpoints are proposed per second.
+5. If a lease may have a checkpoint, stored or in flight, a renewal is confirmed only after a
+   *reset* has cleared it through the Raft log. Otherwise a new leader would give the renewed lease
+   only the checkpointed TTL. This relies on proposals being applied in order.
 
 Expiry times are ordered in a min-heap. A renewal, by far the most frequent operation, only updates
 the timer and leaves the heap alone. The time in the heap may therefore be earlier than the lease's
@@ -62,8 +65,9 @@ class Clock:
     """The expiry timer for one lease, kept by the leader's lessor.
 
     `expiry` and `checkpoint_at` (0 for none) are times in nanoseconds, and `expiry` excludes the
-    postponements. `pending` means that the lease's revocation has been proposed. The `Keeper` uses
-    `slot` to remember where it has stored this timer.
+    postponements. `remaining_ttl` is 0 only if no checkpoint is stored or in flight. `pending`
+    means that the lease's revocation has been proposed. The `Keeper` uses `slot` to remember where
+    it has stored this timer.
     """
 
     id: int
@@ -111,8 +115,8 @@ class Lessor:
     All times are nanoseconds on one monotonic clock.
     """
 
-    def __init__(self, keeper: Keeper | None = None, *, checkpoint_ns: int = 0) -> None:
-        """`checkpoint_ns` is the interval between checkpoints of a lease; 0 disables them."""
+    def __init__(self, keeper: Keeper | None = None, *, checkpoint_ns: int) -> None:
+        """`checkpoint_ns` is the interval between checkpoints of a lease."""
         self.clocks: dict[int, Clock] = {}
         self.primary = False
         self.renewed = 0
@@ -121,6 +125,7 @@ class Lessor:
         self._checkpoint_ns = checkpoint_ns
         self._heap: list[tuple[int, int]] = []
         self._checkpoints: list[tuple[int, int]] = []
+        self._next_checkpoints_at = 0
         self._pending: dict[int, int] = {}  # lease id -> when to try again
         self._resets: dict[int, int] = {}  # lease id -> when to retry its checkpoint reset
         self._tokens = 0.0  # `promote` fills the bucket
@@ -144,18 +149,21 @@ class Lessor:
         If the lessor process has merely restarted within the same term, `kept` holds the expiry
         times that it saved before the restart, keyed by (lease id, index of the Raft entry that
         granted the lease). A lease found in `kept` keeps its saved expiry time and gets no grace
-        period. It is removed from `kept`, so that its timer can reuse the memory.
+        period. It is removed from `kept`, so that its timer can reuse the memory. The previous
+        process may have a checkpoint of any long lease in flight.
 
         Between steps, the caller may only report what the state machine did.
         """
         self.demote()
         self.primary = True
         self._tokens, self._tokens_at = REVOKE_RATE / 2, now
-        kept = kept or {}
+        is_restart, kept = bool(kept), kept or {}
         fresh: list[list[Clock]] = []
         for page in pages:
             fresh.append([])
             for clock in filter(None, map(self._add, page)):
+                if is_restart and clock.ttl * SECOND_NS > self._checkpoint_ns:
+                    clock.remaining_ttl = clock.remaining_ttl or clock.ttl
                 if expiry := kept.pop((clock.id, clock.granted_index), 0):
                     clock.expiry = expiry
                     self._start(clock, now)
@@ -217,9 +225,10 @@ class Lessor:
         clock = self.clocks.get(lease_id)
         if clock is None or clock.granted_index != granted_index:
             return
-        clock.remaining_ttl = seconds
-        self._resets.pop(lease_id, None)
-        self._schedule_checkpoint(clock, now)
+        # A repeated reset says nothing about a checkpoint that was proposed after it.
+        if seconds or self._resets.pop(lease_id, None) is not None:
+            clock.remaining_ttl = seconds
+            self._schedule_checkpoint(clock, now)
 
     def reconcile(
         self, pages: Iterable[Sequence[Lease]], read_time: Callable[[], int]
@@ -287,11 +296,11 @@ class Lessor:
         clock = self.clocks.get(lease_id)
         if clock is None or clock.pending or clock.expiry + self._postponed <= now:
             return UNKNOWN
-        if clock.remaining_ttl:
-            self._resets.setdefault(lease_id, now)
-            return AGAIN
         clock.expiry = max(clock.expiry, now - self._postponed + clock.ttl * SECOND_NS)
         self._keeper.keep(clock)
+        if clock.remaining_ttl:  # the timer is already restarted, since the reset may be slow
+            self._resets.setdefault(lease_id, now)
+            return AGAIN
         self.renewed += 1
         return clock.ttl
 
@@ -361,18 +370,23 @@ class Lessor:
                 self._resets[lease_id] = now + RETRY_NS
                 found.append((lease_id, self.clocks[lease_id].granted_index, 0))
         heap = self._checkpoints
-        for _ in range(CHECKPOINTS_MAX - len(found)):
+        if not heap or now < max(heap[0][0], self._next_checkpoints_at):
+            return found
+        reset_count = len(found)
+        for _ in range(CHECKPOINTS_MAX - reset_count):
             if not heap or heap[0][0] > now:
                 break
             when, lease_id = heapq.heappop(heap)
             clock = self.clocks.get(lease_id)
-            if clock is None or clock.checkpoint_at != when or self.time_left(clock, now) <= 0:
+            if clock is None or clock.checkpoint_at != when:
                 continue
-            self._schedule_checkpoint(clock, now)  # schedule another in case this one is lost
-            seconds = -(-self.time_left(clock, now) // SECOND_NS)
-            if seconds < clock.ttl and lease_id not in self._resets:
-                clock.remaining_ttl = seconds  # set now, so it cannot follow a renewal
-                found.append((lease_id, clock.granted_index, seconds))
+            left = self.time_left(clock, now)
+            if 0 < left <= _span(clock) - self._checkpoint_ns and lease_id not in self._resets:
+                clock.remaining_ttl = -(-left // SECOND_NS)  # now, so it cannot follow a renewal
+                found.append((lease_id, clock.granted_index, clock.remaining_ttl))
+            self._schedule_checkpoint(clock, now)
+        if len(found) > reset_count:
+            self._next_checkpoints_at = now + SECOND_NS
         return found
 
     def next_due(self, now: int) -> int | None:
@@ -386,7 +400,7 @@ class Lessor:
             short = max(0.0, 1 - self._tokens) * SECOND_NS / REVOKE_RATE
             times.append(max(first, int(self._tokens_at + short)))
         if self._checkpoints:
-            times.append(self._checkpoints[0][0])
+            times.append(max(self._checkpoints[0][0], self._next_checkpoints_at))
         return max(now, min(times)) if times else None
 
     def retry_all(self) -> None:
@@ -395,8 +409,10 @@ class Lessor:
         self._resets = dict.fromkeys(self._resets, 0)
 
     def _schedule_checkpoint(self, clock: Clock, now: int) -> None:
-        pause = self._checkpoint_ns
-        clock.checkpoint_at = now + pause if pause and _span(clock) > pause else 0
+        """Plan a checkpoint for when the timer is an interval below the last one, or the TTL."""
+        left, goal = self.time_left(clock, now), _span(clock) - self._checkpoint_ns
+        is_due_later = goal > 0 and left > 0
+        clock.checkpoint_at = now + max(left - goal, SECOND_NS) if is_due_later else 0
         if clock.checkpoint_at:
             heapq.heappush(self._checkpoints, (clock.checkpoint_at, clock.id))
 

@@ -1,4 +1,4 @@
-"""Decides which lease renewals a gateway may hold back, so that many share one batch.
+"""Decides which lease renewals a gateway may hold back for a batch, and which it must refuse.
 
 A renewal wakes up to five processes, which costs far more than the work that they then do. Most
 renewals are periodic: the client sends the next a third of the TTL after the last answer, and
@@ -13,9 +13,12 @@ has not seen. A gateway therefore holds renewals only shortly after a linearizab
 that this read has missed came after it, and lasts for at least the minimum TTL.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Final
+
+from trouped.policy.reconfiguration import quorum
 
 HOLD_SECONDS: Final = 0.25
 QUIET_SECONDS: Final = 1.0
@@ -64,3 +67,14 @@ class Freshness:
 def hold_seconds(now: float) -> float:
     """Return the time until the next batch. A member's gateways send theirs at the same moments."""
     return HOLD_SECONDS - now % HOLD_SECONDS
+
+
+def may_have_new_leader(voters: int, applied_indexes: Sequence[int], committed_index: int) -> bool:
+    """Return whether the other voters may have a leader of which this member has not heard.
+
+    `applied_indexes` are those of the other voters that answer pings. A new leader commits an entry
+    at once, so a quorum that has applied nothing unknown has none. Its disks may only be slow, and
+    a refused client would then find no better member.
+    """
+    is_behind = max(applied_indexes, default=0) > committed_index
+    return is_behind or 1 + len(applied_indexes) < quorum(voters)

@@ -5,14 +5,15 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import grpc
 import pytest
 
 from tests.support.answers import check_ok
 from tests.support.cluster import Cluster
 from tests.support.member.v2_client import V2Client
+from tests.support.proxy.process import Proxy
 from tests.support.supervisor.toys import eventually
-from tests.support.watch.streams import Watches
-from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS, WATCH_CATCH_UP_SECONDS
+from trouped.actors.gateway.kv.catch_up import CATCH_UP_SECONDS
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
@@ -35,25 +36,50 @@ def members(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.long
-def test_a_first_local_read_and_a_watch_wait_for_a_follower_but_not_for_ever(
+def test_a_first_local_read_waits_for_a_follower_but_not_for_ever(
     members: Cluster,
 ) -> None:
     follower = members.followers()[0]
     gateway = GatewayState(follower.view.shm, "gateway-0")
     members.wait_applied()
 
-    with members.frozen(follower, "applier"), Watches(follower.endpoint) as watches:
-        revision = members.client(members.leader()).put(b"unseen", b"value")
+    with members.frozen(follower, "applier"):
+        members.client(members.leader()).put(b"unseen", b"value")
         eventually(lambda: not gateway.subscribed, "the follower is idle")
         began = time.monotonic()
         value = members.client(follower).get(b"unseen", serializable=True)
         read_seconds = time.monotonic() - began
-        created = watches.stream().watch(b"unseen")
-        watch_seconds = time.monotonic() - began
 
-    assert (value, created.header.revision) == (None, revision - 1)
+    assert value is None
     assert read_seconds > 0.9 * CATCH_UP_SECONDS
-    assert watch_seconds > 0.9 * WATCH_CATCH_UP_SECONDS
+
+
+@pytest.mark.long
+def test_a_new_watch_fails_instead_of_beginning_in_the_past(
+    members: Cluster, tmp_path: Path
+) -> None:
+    follower = members.followers()[0]
+    proxy = Proxy(tmp_path, "grpc-proxy", f"--endpoints={follower.endpoint}")
+
+    def first_response(endpoint: str, start: int):
+        with grpc.insecure_channel(endpoint) as channel:
+            create = pb.WatchRequest(create_request={"key": b"lock", "start_revision": start})
+            watch = channel.stream_stream("/etcdserverpb.Watch/Watch")
+            try:
+                first = next(watch(iter([create.SerializeToString()]), timeout=60))
+            except grpc.RpcError as error:
+                return error.code().name
+            return pb.WatchResponse.FromString(first).created
+
+    with proxy, members.frozen(follower, "applier"), ThreadPoolExecutor() as threads:
+        members.client(members.leader()).put(b"lock", b"taken")
+        endpoints = (follower.endpoint, proxy.endpoint)
+        assert [first_response(endpoint, 1) for endpoint in endpoints] == [True, True]
+
+        new = threads.map(first_response, endpoints, (0, 0))
+        with V2Client(follower.endpoint, 60) as v2:
+            assert v2.get("/lock", wait=True).status == 500
+        assert list(new) == ["UNAVAILABLE", "UNAVAILABLE"]
 
 
 def test_anonymous_changes_are_refused_by_a_member_that_has_not_applied_auth_enable(

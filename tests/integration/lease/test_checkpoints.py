@@ -1,4 +1,4 @@
-"""A lease's remaining TTL after a leader change, with and without checkpoints, against etcd."""
+"""A lease's remaining TTL after a leader change, against an etcd that checkpoints leases."""
 
 import time
 from collections.abc import Iterator
@@ -25,30 +25,19 @@ SLACK_SECONDS: Final = 8
 EXTENSION_SECONDS: Final = 4
 """A new leader extends each lease by its election timeout."""
 GATES: Final = {
-    "trouped": ("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true",),
+    "trouped": (),
     "etcd": ("--experimental-enable-lease-checkpoint",),
 }
 
 
-def clusters(directory: Path, *, checkpoints: bool) -> Iterator[list[Cluster]]:
+@pytest.fixture
+def checkpointing(tmp_path: Path) -> Iterator[list[Cluster]]:
     """Yield one trouped cluster and one etcd cluster."""
     with ExitStack() as stack:
         yield [
-            stack.enter_context(
-                Cluster(directory / kind, kind=kind, flags=GATES[kind] if checkpoints else ())
-            )
-            for kind in GATES
+            stack.enter_context(Cluster(tmp_path / kind, kind=kind, flags=flags))
+            for kind, flags in GATES.items()
         ]
-
-
-@pytest.fixture
-def plain(tmp_path: Path) -> Iterator[list[Cluster]]:
-    yield from clusters(tmp_path, checkpoints=False)
-
-
-@pytest.fixture
-def checkpointing(tmp_path: Path) -> Iterator[list[Cluster]]:
-    yield from clusters(tmp_path, checkpoints=True)
 
 
 def seconds_left(cluster: Cluster, lease: int) -> int:
@@ -80,27 +69,12 @@ def transferred(clusters: list[Cluster], leases: list[int]) -> list[list[int]]:
     return found
 
 
-def test_without_checkpoints_a_new_leader_gives_a_lease_its_ttl_again(plain: list[Cluster]) -> None:
-    leases = granted(plain)
-    for cluster, lease in zip(plain, leases, strict=True):
-        cluster.wait_for(
-            lambda c=cluster, n=lease: seconds_left(c, n) < TTL - SLACK_SECONDS,  # type: ignore[misc]
-            "no time passes",
-        )
-
-    found = transferred(plain, leases)
-
-    print(found)  # noqa: T201
-    for after in found:
-        assert all(TTL - SLACK_SECONDS < seconds <= TTL + EXTENSION_SECONDS for seconds in after)
-
-
-def test_with_checkpoints_a_new_leader_continues_from_the_last_one(
+def test_a_new_leader_continues_from_the_last_checkpoint(
     checkpointing: list[Cluster],
 ) -> None:
     begun = time.monotonic()
     abandoned, renewed = granted(checkpointing), granted(checkpointing)
-    time.sleep(max(begun + CHECKPOINT_SECONDS + 5 - time.monotonic(), 0))
+    time.sleep(max(begun + CHECKPOINT_SECONDS + 10 - time.monotonic(), 0))
     for cluster, lease in zip(checkpointing, renewed, strict=True):
         with keep_alives(cluster.leader().endpoint) as stream:
             assert stream.renew(lease) == TTL

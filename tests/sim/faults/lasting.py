@@ -1,7 +1,8 @@
 """Faults of three healthy members, each with what the cluster must achieve while it lasts."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from math import inf
 from unittest.mock import patch
 
 from tests.sim.client import Client, prefix
@@ -179,6 +180,44 @@ async def lessor_restart(cluster: Cluster) -> None:
     assert renewed.TTL > 0, "a lease ends with its lessor"
 
 
+async def hung_leader(cluster: Cluster) -> None:
+    """A leader whose disk hangs sends its lease holders away in time, also if it is cut off."""
+    leader, follower, _ = await _roles(cluster)
+    scheduler, ttl, leases = cluster.scheduler, 7, range(2_000_000, 2_000_003)
+    until, (_, term), elected_at = scheduler.now + 9.0, cluster.raft.last_leader, inf
+
+    async def await_successor() -> None:
+        nonlocal elected_at
+        await cluster.world.until("a successor", lambda: cluster.raft.last_leader[1] > term)
+        elected_at = scheduler.now
+
+    async def hold(lease: int) -> None:
+        member = leader
+        await asyncio.sleep(cluster.chance.uniform(0, ttl / 3))
+        while scheduler.now < until + 1.0:
+            holder = Client(cluster, "holder", member=member, patience_seconds=8.0)
+            began = scheduler.now
+            renewal = holder.call("Lease/LeaseKeepAlive", ID=lease)
+            (outcome,) = await asyncio.gather(renewal, return_exceptions=True)
+            assert scheduler.now < max(began, elected_at) + 1.5, f"a renewal waits for {outcome!r}"
+            if isinstance(outcome, CallError):
+                member = follower
+                await asyncio.sleep(0.5)  # as etcd's client does
+            else:
+                assert outcome.TTL, "a lease is lost"
+                holder.disconnect()
+                await asyncio.sleep(ttl / 3)
+
+    granter = Client(cluster, "granter", member=leader)
+    for lease in leases:
+        await granter.insist("Lease/LeaseGrant", "already exists", ID=lease, TTL=ttl)
+    leader.volume.hangs_until = until
+    with suppress(CallError):
+        await _put(leader, seconds=0.05)
+    with cut_off(leader) if cluster.chance.random() < 0.3 else nullcontext():
+        await asyncio.gather(await_successor(), *map(hold, leases))
+
+
 async def _await_backup(cluster: Cluster, revision: int) -> None:
     def is_archived() -> bool:
         return cluster.leader.metric("archiver", ArchiverMetric.REVISION) >= revision
@@ -221,5 +260,5 @@ BACKUP_FAULTS = (lost_quorum, stop_behind_a_follower)
 FAULTS = (
     *(catch_up_without_a_spare, stop_beside_a_laggard, longer_route),
     *(thin_leader, thin_everywhere, leader_without_entries, *BACKUP_FAULTS),
-    *(flood_without_progress, flood_of_reads, lessor_restart),
+    *(flood_without_progress, flood_of_reads, lessor_restart, hung_leader),
 )

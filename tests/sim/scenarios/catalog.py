@@ -41,7 +41,7 @@ MOVED = "LOG another member would serve clients better, transferring leadership"
 LASTING_FAULTS = (
     *("catch_up_without_a_spare", "stop_beside_a_laggard", "longer_route", "thin_leader"),
     *("thin_everywhere", "leader_without_entries", "lost_quorum", "stop_behind_a_follower"),
-    *("flood_without_progress", "flood_of_reads", "lessor_restart"),
+    *("flood_without_progress", "flood_of_reads", "lessor_restart", "hung_leader"),
 )
 SCENARIOS = {
     "general": Listing("general:General", 64, GENERAL_EVENTS),
@@ -99,6 +99,8 @@ SCENARIOS = {
     "restored-alone": Listing("histories:RestoredAlone", 3),
     "forced-copy": Listing("histories:ForcedCopy", 3),
     "old-lessor": Listing("timers:OldLessor", 3),
+    "long-leases": Listing("timers:LongLeases", 12, ("lease checkpointed",)),
+    "restless-leader": Listing("timers:RestlessLeader", 2),
     "revoked-at-a-follower": Listing("timers:RevokedAtAFollower", 2),
     "fleet": Listing("fleet:Fleet", 4, allows_tiny=False),
     "joins": Listing("joins:Joins", 8, ("LOG promoted this member to a voter",)),

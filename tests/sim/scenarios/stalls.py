@@ -1,6 +1,7 @@
 """Scenarios in which disks or appliers stall, with bounds on how the leadership reacts."""
 
 import asyncio
+from contextlib import suppress
 from typing import ClassVar
 
 from tests.sim.client import Client
@@ -9,6 +10,7 @@ from tests.sim.scenarios.consensus import append, await_applied
 from tests.sim.scenarios.general import Scenario
 from trouped.actors.raft_node import log as raft_log
 from trouped.actors.simulated.disk import SYNC_SECONDS
+from trouped.kv.errors import NO_LEADER
 
 ELECTION_SECONDS = 1.0
 HANG_SECONDS = 7.0
@@ -62,7 +64,7 @@ class SlowDisks(Scenario):
         if chance.random() < 0.5:  # the leader always has the worst luck
             self._set_syncs(cluster.members, seconds, 0.0)
             self._set_syncs([leader], seconds + jitter, 0.0)
-        await asyncio.sleep(SLOW_SECONDS)
+        await self._renew_at(leader, SLOW_SECONDS)
         assert cluster.raft.last_leader == before, "slow members take turns as leader"
         assert cluster.leader is leader, "the leader of slow members steps down"
 
@@ -73,6 +75,17 @@ class SlowDisks(Scenario):
         await await_applied(cluster, index + 1, ELECTION_SECONDS_MAX)
         self._set_syncs(cluster.members, SYNC_SECONDS, 0.0)
         leader.start()
+
+    async def _renew_at(self, leader, seconds: float) -> None:
+        """Some clients give their leases up after "no leader", so a working one never says so."""
+        holder = Client(self.cluster, "holder", member=leader, patience_seconds=8.0)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while True:
+                    renewal = holder.call("Lease/LeaseKeepAlive", ID=1)
+                    (outcome,) = await asyncio.gather(renewal, return_exceptions=True)
+                    assert NO_LEADER.text not in str(outcome), "a slow leader sends holders away"
+                    await asyncio.sleep(1.0)
 
     def _set_syncs(self, members, seconds: float, jitter: float) -> None:
         self.world.trace.note(f"FAULT {members} sync in {seconds:.1f} s, plus up to {jitter:.1f} s")

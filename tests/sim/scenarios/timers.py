@@ -4,14 +4,18 @@ import asyncio
 from typing import ClassVar
 
 from tests.sim.client import Client
+from tests.sim.faults.nemesis import strike
 from tests.sim.member import Member
 from tests.sim.scenarios.general import Scenario
+from tests.sim.workloads.leases import Leases
 from tests.sim.workloads.users import enable_auth
 from trouped.actors.compactor.backup_hold import HOLD_SECONDS
+from trouped.actors.lessor import actor as lessor
 from trouped.actors.metrics.layout import ArchiverMetric, CompactorMetric
 from trouped.etcdpb.rpc_pb2 import CORRUPT, NOSPACE
 from trouped.kv.errors import INVALID_AUTH_TOKEN
 from trouped.net.client.errors import CallError
+from trouped.policy.lease_expiry import SECOND_NS
 
 
 class LateCompaction(Scenario):
@@ -184,3 +188,51 @@ class OldLessor(Scenario):
         while True:
             await client.insist("Lease/LeaseKeepAlive", ID=1)
             await asyncio.sleep(1.0)
+
+
+class LongLeases(Scenario):
+    """Leases that are checkpointed last as long as they were promised, through any faults."""
+
+    sizes = (1, 3, 3)
+
+    def workloads(self, cluster) -> list:
+        return [Leases(Client(cluster, "holder"), ttls=(3, 5), pause_seconds=0.8)]
+
+    async def begin(self) -> None:
+        lessor.CHECKPOINT_NS = SECOND_NS  # each run has its own process
+        await super().begin()
+
+    async def disturb(self) -> None:
+        faults = asyncio.create_task(strike(self.cluster, self.draw_faults(4, 10), 20.0))
+        while not faults.done():
+            await asyncio.sleep(0.5)
+            stored = map(self.cluster.history.lease, self.cluster.history.granted)
+            self.world.counts["lease checkpointed"] += any(
+                lease and lease.remaining_ttl for lease in stored
+            )
+        await faults
+
+
+class RestlessLeader(Scenario):
+    """A lease expires although the leader changes more often than its TTL, but never early."""
+
+    sizes = (3,)
+    TTL = 12
+
+    async def run(self) -> None:
+        lessor.CHECKPOINT_NS = SECOND_NS  # each run has its own process
+        await self.begin()
+        cluster, client = self.cluster, Client(self.cluster, "client")
+        await client.insist("Lease/LeaseGrant", "exists", ID=1, TTL=self.TTL)
+        await asyncio.sleep(self.TTL / 2)
+        promised_until = cluster.scheduler.now + self.TTL
+        assert (await client.insist("Lease/LeaseKeepAlive", ID=1)).TTL == self.TTL
+
+        while not cluster.history.revoked_at:
+            assert cluster.scheduler.now < promised_until + 2 * self.TTL, "the lease never ends"
+            leader = await cluster.await_leader()
+            target = self.chance.choice(cluster.others(leader)).id
+            operator = Client(cluster, "operator", member=leader)
+            await operator.insist("Maintenance/MoveLeader", "not leader", targetID=target)
+            await asyncio.sleep(self.TTL / 2)
+        assert cluster.history.revoked_at[1] >= promised_until, "the lease has ended early"

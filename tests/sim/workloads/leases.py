@@ -7,9 +7,8 @@ from tests.sim.client import Client
 
 
 class Leases:
-    pause_seconds = 0.4
-
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, ttls=(2, 3), pause_seconds=0.4) -> None:
+        self._ttls, self.pause_seconds = ttls, pause_seconds
         self._client, self._cluster, self._history = client, client.cluster, client.cluster.history
         self._elsewhere = Client(client.cluster, f"{client.name} elsewhere")
         self._ids = count(1)
@@ -29,7 +28,9 @@ class Leases:
 
     async def _grant(self) -> None:
         call, lease, began = self._client.call, next(self._ids), self._cluster.scheduler.now
-        granted = await call("Lease/LeaseGrant", ID=lease, TTL=self._client.chance.choice((2, 3)))
+        granted = await call(
+            "Lease/LeaseGrant", ID=lease, TTL=self._client.chance.choice(self._ttls)
+        )
         self._lease, self._promised_until[lease] = lease, began + granted.TTL
         await call("KV/Put", key=b"leased/%d" % lease, lease=lease)
 

@@ -24,6 +24,7 @@ class Watcher:
                 self._client.disconnect()
                 return
             if not self._next:
+                assert created.header.revision >= floor, "a new watch begins in the past"
                 self._next = created.header.revision + 1
             while not (cluster.is_calm and self._is_current()) and self._take(await get()):
                 pass

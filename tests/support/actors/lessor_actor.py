@@ -28,7 +28,7 @@ from trouped.storage.db.database import open_or_create
 from trouped.storage.db.store import SqliteStore
 from trouped.transport.local.mailbox import Flush
 
-CONFIG = {"election_timeout_ms": 1000, "feature_gates": {"LeaseCheckpoint": True}}
+CONFIG = {"election_timeout_ms": 1000}
 ME, OTHER = 11, 22
 TERM = 3
 START = 5000 * SECOND_NS

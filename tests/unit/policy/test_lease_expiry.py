@@ -25,7 +25,7 @@ def lease(number: int, ttl: int = 10, remaining: int = 0, granted_index: int = 5
     return Lease(number, ttl, remaining, granted_index)
 
 
-def primary(*leases: Lease, extend: int = 0, checkpoint_ns: int = 0) -> Lessor:
+def primary(*leases: Lease, extend: int = 0, checkpoint_ns: int = CHECKPOINT_NS) -> Lessor:
     lessor = Lessor(checkpoint_ns=checkpoint_ns)
     list(lessor.promote([leases], START, extend))
     return lessor
@@ -157,7 +157,7 @@ def test_a_promotion_gives_every_lease_its_ttl_again_and_more() -> None:
 
 
 def test_lessor_restarted_in_the_same_term_resumes_saved_timers() -> None:
-    lessor = Lessor()
+    lessor = Lessor(checkpoint_ns=CHECKPOINT_NS)
     kept = {(1, 5): START + 3 * SECOND_NS, (2, 4): START + 3 * SECOND_NS}
 
     list(lessor.promote([[lease(1), lease(2)]], START, SECOND_NS, kept))
@@ -192,7 +192,7 @@ def test_few_leases_are_not_spread() -> None:
 
 
 def test_a_long_lease_is_checkpointed_and_its_renewal_waits_for_the_reset() -> None:
-    lessor = primary(lease(1, ttl=1000), lease(2, ttl=10), checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary(lease(1, ttl=1000), lease(2, ttl=10))
     now = START + CHECKPOINT_NS
 
     assert lessor.due_checkpoints(now - 1) == []
@@ -204,12 +204,12 @@ def test_a_long_lease_is_checkpointed_and_its_renewal_waits_for_the_reset() -> N
     lessor.checkpointed(1, 5, 0, now + 2)
 
     assert lessor.renew(1, now + 3) == 1000
-    assert lessor.due_checkpoints(now + 2 + CHECKPOINT_NS) == [(1, 5, 701)]
+    assert lessor.due_checkpoints(now + 3 + CHECKPOINT_NS) == [(1, 5, 700)]
 
 
 def test_in_flight_checkpoint_cannot_undo_a_renewal() -> None:
     """A client that was promised its full TTL must also get it from a later leader."""
-    lessor = primary(lease(1, ttl=1000), checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary(lease(1, ttl=1000))
     now = START + CHECKPOINT_NS
     assert lessor.due_checkpoints(now) == [(1, 5, 700)]
 
@@ -222,10 +222,40 @@ def test_in_flight_checkpoint_cannot_undo_a_renewal() -> None:
     assert lessor.renew(1, now + 4) == 1000
 
 
-def test_without_the_feature_nothing_is_checkpointed() -> None:
-    lessor = primary(lease(1, ttl=1000))
+@pytest.mark.parametrize("ttl", [10, 300, 890])
+def test_a_lease_that_is_renewed_within_five_minutes_costs_no_write(ttl: int) -> None:
+    lessor = primary(lease(1, ttl))
 
-    assert lessor.due_checkpoints(START + 2 * CHECKPOINT_NS) == []
+    for second in range(3000):
+        if second % (ttl // 3) == 0:
+            assert lessor.renew(1, at(second)) == ttl
+        assert lessor.due_checkpoints(at(second)) == []
+
+
+def test_a_lease_does_not_expire_while_its_renewal_waits_for_the_reset() -> None:
+    lessor = primary(lease(1, ttl=1000, remaining=5))
+
+    assert lessor.renew(1, at(4)) == AGAIN
+
+    assert (due(lessor, at(1003)), due(lessor, at(1004))) == ([], [1])
+
+
+def test_a_repeated_reset_does_not_hide_a_later_checkpoint() -> None:
+    lessor = primary(lease(1, ttl=1000))
+    assert lessor.due_checkpoints(at(300)) == [(1, 5, 700)]
+
+    lessor.checkpointed(1, 5, 0, at(300))
+
+    assert lessor.renew(1, at(300)) == AGAIN
+
+
+def test_a_restarted_lessor_resets_what_its_predecessor_may_have_in_flight() -> None:
+    lessor = Lessor(checkpoint_ns=CHECKPOINT_NS)
+    kept = {(1, 5): at(700), (2, 5): at(200)}
+    list(lessor.promote([[lease(1, ttl=1000), lease(2, ttl=300)]], START, 0, kept))
+
+    assert (lessor.renew(1, START), lessor.renew(2, START)) == (AGAIN, 300)
+    assert lessor.due_checkpoints(START) == [(1, 5, 0)]
 
 
 def test_missed_events_are_reconciled_from_the_database() -> None:
@@ -260,7 +290,7 @@ def test_next_due_is_never_late_and_never_a_busy_loop() -> None:
 
 
 def test_leases_that_come_and_go_leave_nothing_behind() -> None:
-    lessor = primary(checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary()
     for index in range(20_000):
         lessor.granted(lease(1 + index % 3, ttl=10**6, granted_index=index + 1), START + index)
         lessor.revoked(1 + index % 3, index + 1)
@@ -319,7 +349,7 @@ def test_next_expiries_are_sorted_after_renewals_and_revocations() -> None:
         (1, 19),
         (3, 20),
     ]
-    assert Lessor().next_expiries(5) == []
+    assert Lessor(checkpoint_ns=CHECKPOINT_NS).next_expiries(5) == []
 
 
 def at(seconds: float) -> int:
@@ -327,7 +357,7 @@ def at(seconds: float) -> int:
 
 
 def test_a_new_lessor_ignores_grants_until_it_is_promoted() -> None:
-    lessor = Lessor()
+    lessor = Lessor(checkpoint_ns=CHECKPOINT_NS)
     lessor.granted(lease(1), START)
 
     assert (lessor.clocks, lessor.renew(1, START)) == ({}, AGAIN)
@@ -379,7 +409,7 @@ def test_a_promotion_staggers_what_exceeds_750_expiries_in_a_second() -> None:
 
 
 def test_saved_timers_are_not_staggered_again() -> None:
-    lessor = Lessor()
+    lessor = Lessor(checkpoint_ns=CHECKPOINT_NS)
     list(lessor.promote([map(lease, range(1000))], START, 0, {(n, 5): at(3) for n in range(1000)}))
 
     assert {clock.expiry for clock in lessor.clocks.values()} == {at(3)}
@@ -388,28 +418,32 @@ def test_saved_timers_are_not_staggered_again() -> None:
 @pytest.mark.parametrize("spare", [1000, -100], ids=["lazy", "rebuilds heaps"])
 def test_only_a_running_lease_that_has_used_up_time_is_checkpointed(spare, monkeypatch) -> None:
     monkeypatch.setattr("trouped.policy.lease_expiry.SPARE", spare)
-    lessor = primary(checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary()
     revoked, renewed, rescheduled, short, expired, idle = range(1, 7)
     for number in range(1, 7):
         lessor.granted(lease(number, {short: 300, expired: 301}.get(number, 1000)), START)
     lessor.revoked(revoked, 5)
     lessor.renew(renewed, at(301))
     lessor.renew(short, at(100))
-    lessor.checkpointed(rescheduled, 5, 0, at(50))
+    lessor.renew(rescheduled, at(50))
     lessor.checkpointed(revoked, 5, 7, at(50))
     for other_grant in (4, 6):
         lessor.checkpointed(idle, other_grant, 7, at(50))
 
     assert lessor.due_checkpoints(at(301)) == [(idle, 5, 699)]
-    assert lessor.due_checkpoints(at(350)) == [(rescheduled, 5, 650)]
+    assert lessor.due_checkpoints(at(350)) == [(rescheduled, 5, 700)]
     assert lessor.due_checkpoints(at(601)) == [(renewed, 5, 700), (idle, 5, 399)]
 
 
-def test_a_proposal_holds_at_most_a_thousand_checkpoints() -> None:
-    lessor = primary(*(lease(number, 1000) for number in range(1001)), checkpoint_ns=CHECKPOINT_NS)
+def test_at_most_a_thousand_checkpoints_are_proposed_per_second() -> None:
+    lessor = primary()
+    for number in range(1001):
+        lessor.granted(lease(number, 1000), START)
 
     assert lessor.next_due(START) == at(300)
-    assert [len(lessor.due_checkpoints(at(300))) for _ in range(3)] == [1000, 1, 0]
+    assert [len(lessor.due_checkpoints(at(300))) for _ in range(2)] == [1000, 0]
+    assert lessor.next_due(at(300)) == at(301)
+    assert len(lessor.due_checkpoints(at(301))) == 1
 
 
 @pytest.mark.parametrize(
@@ -422,7 +456,7 @@ def test_a_proposal_holds_at_most_a_thousand_checkpoints() -> None:
     ids=["applied", "revoked", "demoted"],
 )
 def test_a_reset_is_repeated_in_place_of_checkpoints_until_it_ends(end) -> None:
-    lessor, reset = primary(checkpoint_ns=CHECKPOINT_NS), [(1, 5, 0)]
+    lessor, reset = primary(), [(1, 5, 0)]
     lessor.granted(lease(1, 1000, remaining=700), START)
 
     assert lessor.renew(1, at(299)) == AGAIN
@@ -437,7 +471,7 @@ def test_a_reset_is_repeated_in_place_of_checkpoints_until_it_ends(end) -> None:
 
 
 def test_reconciling_forgets_neither_a_stored_checkpoint_nor_one_in_flight() -> None:
-    lessor = primary(lease(1, 1000), checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary(lease(1, 1000))
     lessor.granted(lease(2, 1000), at(100))
     assert lessor.due_checkpoints(at(300)) == [(1, 5, 700)]
 
@@ -447,8 +481,8 @@ def test_reconciling_forgets_neither_a_stored_checkpoint_nor_one_in_flight() -> 
 
 
 def test_heaps_are_rebuilt_in_order_beyond_two_items_per_lease_and_a_thousand() -> None:
-    lessor, sizes = primary(lease(1, 2000), lease(2, 1000), checkpoint_ns=CHECKPOINT_NS), set()
-    lessor.checkpointed(1, 5, 0, at(50))
+    lessor, sizes = primary(lease(1, 2000), lease(2, 1000)), set()
+    lessor.renew(1, at(50))
     for index in range(1010):
         lessor.granted(lease(3, 3000, granted_index=index), at(60))
         sizes.add((len(lessor._heap), len(lessor._checkpoints)))
@@ -458,7 +492,7 @@ def test_heaps_are_rebuilt_in_order_beyond_two_items_per_lease_and_a_thousand() 
 
 
 def test_a_promotion_starts_with_a_whole_burst_and_no_old_checkpoint() -> None:
-    lessor = primary(lease(1, 1000), checkpoint_ns=CHECKPOINT_NS)
+    lessor = primary(lease(1, 1000))
     for _ in range(2):
         list(lessor.promote([[lease(number, 0) for number in range(500)]], START, 0))
         assert (sum(revoke_all_due(lessor, START)), lessor.next_due(START)) == (500, None)
@@ -468,4 +502,6 @@ def test_restarted_lessor_reuses_the_memory_of_its_saved_timers() -> None:
     kept = {(number, 5): at(3) for number in range(30)}
     pages = [map(lease, range(first, first + 10)) for first in (0, 10, 20)]
 
-    assert [len(kept) for _ in Lessor().promote(pages, START, 0, kept)] == [20, 10, 0]
+    assert [
+        len(kept) for _ in Lessor(checkpoint_ns=CHECKPOINT_NS).promote(pages, START, 0, kept)
+    ] == [20, 10, 0]

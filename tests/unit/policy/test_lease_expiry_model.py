@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from trouped.kv.store import Lease
-from trouped.policy.lease_expiry import UNKNOWN, Lessor
+from trouped.policy.lease_expiry import CHECKPOINT_NS, UNKNOWN, Lessor
 
 SECOND = 10**9
 
@@ -39,7 +39,7 @@ class World:
 
     def restart(self, _):
         kept, self.saved = self.saved.expiries, Saved()
-        self.lessor = Lessor(self.saved)
+        self.lessor = Lessor(self.saved, checkpoint_ns=CHECKPOINT_NS)
         list(self.lessor.promote([self.leases.values()], self.now, SECOND, kept))
         self.retries, self.renewed, self.expired = {}, 0, 0
 

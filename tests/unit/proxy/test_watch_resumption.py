@@ -80,3 +80,22 @@ def test_a_client_that_has_left_pays_for_its_request_until_the_member_answers():
     assert account.kept > len(key)
     source.on_message(WatchResponse(header={"revision": 5}, created=True).SerializeToString())
     assert account.kept == 0
+
+
+def test_a_new_watcher_does_not_share_a_start_that_was_requested_before_it():
+    member, first, second = Stream(), Stream(), Stream()
+    source = Source(member, (), None, lambda: None)
+    for client in (first, second):
+        create = WatchRequest(create_request={"key": b"lock"})
+        ClientStream(client, source, None, 1 << 20).on_message(create.SerializeToString())
+
+    release = {"type": "DELETE", "kv": {"key": b"lock", "mod_revision": 6}}
+    for response in (
+        WatchResponse(header={"revision": 5}, watch_id=1, created=True),
+        WatchResponse(header={"revision": 6}, watch_id=1, events=[release]),
+        WatchResponse(header={"revision": 7}, watch_id=2, created=True),
+    ):
+        source.on_message(response.SerializeToString())
+
+    assert [WatchResponse.FromString(one).header.revision for one in second.outcomes] == [7]
+    assert len(source.feeds) == 1

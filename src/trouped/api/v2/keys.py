@@ -243,7 +243,8 @@ class KeysService:
         if not (quorum or waits) and path and len(self._prefetch) < PREFETCH_MAX:
             self._prefetch.append(path)
         pending = PendingRequest(request, self._failed)
-        self._backend.read(pending, serve, serializable=not quorum)
+        starts_now = waits and not parameters.wait_index  # so it must not deliver the past
+        self._backend.read(pending, serve, serializable=not (quorum or starts_now))
 
     def _watch(self, request: Request, view: View, path: bytes, parameters: Parameters) -> None:
         lines = self._headers(view.v2().index())

@@ -10,6 +10,9 @@ It keeps these behaviours of etcd (server/etcdserver/api/v3rpc/watch.go):
    It is not answered if a watcher waits for a future revision. Progress requests that arrive in one
    event-loop iteration share one response.
 5. The response that cancels a compacted watcher has no revision in its header.
+
+Unlike in etcd, a watch without a start revision begins with a linearizable read. If that fails, the
+stream ends with Unavailable.
 """
 
 import heapq
@@ -17,7 +20,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -234,14 +237,17 @@ class WatchStream:
             # An earlier request's catch-up does not cover the writes acknowledged since it began.
             backend = self._service.backend
             wait = backend.end_lag if request.create_request.start_revision else backend.catch_up
-            held.waits = wait(guarded(self.call, self._caught_up, held))
+            held.waits = wait(partial(self._caught_up, held))
         self._held.append(held)
         if len(self._held) == 1:
             self._handle_held()
 
-    def _caught_up(self, held: _Held) -> None:
-        held.waits = False
-        self._handle_held()
+    def _caught_up(self, held: _Held, failure: Status | None = None) -> None:
+        if failure is None:
+            held.waits = False
+            guarded(self.call, self._handle_held)()
+        else:  # etcd's clients resume their watches at another member only after this code
+            self.call.cut_off(Status(failure.number, Code.UNAVAILABLE, failure.text))
 
     def _handle_held(self) -> None:
         """Handle the held requests up to the first that must wait."""

@@ -31,7 +31,7 @@ from trouped.etcdpb.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from trouped.kv.errors import LOG_IN_AGAIN, NO_LEADER, Code
+from trouped.kv.errors import LOG_IN_AGAIN, NO_LEADER, TIMEOUTS, Code
 from trouped.net.client.upstream import Upstream
 from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
@@ -43,6 +43,7 @@ RETRY_SECONDS: Final = 0.1
 ASK_AGAIN_SECONDS: Final = 1.0
 _RECONNECT_CODES: Final = frozenset({Code.UNAVAILABLE, Code.CANCELED, Code.UNKNOWN, Code.OK})
 """The status codes with which a stream ends when its member has gone; these cause a reconnect."""
+_TIMEOUT_TEXTS: Final = frozenset(status.text for status in TIMEOUTS)
 
 Range = tuple[bytes, bytes, bool]
 """A watched range: key, range end, and whether events include the previous value."""
@@ -187,10 +188,12 @@ class Source:
         The member confirms feeds in the order of their IDs. No feed is chosen that it would confirm
         earlier than `not_before`.
         """
+        # A feed that has been requested may start before writes that this client has seen.
+        is_too_late = not watcher.next and self._call is not None
         for feed in reversed(self._by_range.get(watcher.range, ())):
             if not_before is not None and feed.id < not_before.id:
                 break
-            same = not feed.started and feed.next == watcher.next
+            same = not feed.started and feed.next == watcher.next and not is_too_late
             if same or (watcher.created and feed.synced and 0 < feed.next <= watcher.next):
                 self._join(watcher, feed)
                 return
@@ -292,6 +295,10 @@ class Source:
             for client in list(self._clients):
                 client.end(code, text)
             return
+        if text in _TIMEOUT_TEXTS:  # the member could not tell when "now" is
+            for client in list(self._clients):
+                if not all(watcher.next for watcher in client.watchers()):
+                    client.end(code, text)
         for feed in self.feeds.values():
             feed.started = feed.synced = False
         asyncio.get_running_loop().call_later(RETRY_SECONDS, self._connect)

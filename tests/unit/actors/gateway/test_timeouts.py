@@ -10,6 +10,8 @@ from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
+from trouped.environment import env
 from trouped.kv.errors import (
     LEADER_CHANGED,
     TIMEOUT,
@@ -17,7 +19,7 @@ from trouped.kv.errors import (
     TIMEOUT_DUE_TO_LEADER_FAIL,
 )
 
-OWN, OTHER, THIRD = 7, 8, 9
+OWN, OTHER, THIRD, LEARNER = 7, 8, 9, 10
 ELECTION = 1.0
 
 
@@ -134,3 +136,36 @@ def test_streams_end_after_three_election_timeouts_without_a_leader(member: Memb
 
     assert (early, late) == (False, True)
     assert not member.timeouts.is_leaderless(13.1)
+
+
+@pytest.mark.parametrize(
+    ("leader", "seconds", "applied", "is_cut_off"),
+    [
+        pytest.param(OWN, 1.0, {OTHER: 21, THIRD: 20}, True, id="replaced"),
+        pytest.param(OWN, 0.9, {OTHER: 21, THIRD: 21}, False, id="lease has just expired"),
+        pytest.param(OWN, 9.0, {OTHER: 20, THIRD: None}, False, id="slow disks"),
+        pytest.param(OWN, 1.0, {OTHER: None, THIRD: None, LEARNER: 20}, True, id="partitioned"),
+        pytest.param(OWN, 9.0, {LEARNER: None}, False, id="only voter"),
+        pytest.param(0, 3.0, {OTHER: None, THIRD: None}, True, id="stepped down"),
+        pytest.param(0, 2.9, {OTHER: None, THIRD: None}, False, id="just stepped down"),
+        pytest.param(0, 9.0, {OTHER: 20, THIRD: 20}, False, id="slow election"),
+        pytest.param(OTHER, 9.0, {OTHER: 21, THIRD: 21}, False, id="follower"),
+    ],
+)
+def test_a_member_is_cut_off_only_if_another_may_lead(
+    tmp_path, monkeypatch, leader, seconds, applied, is_cut_off
+):
+    """`seconds` have passed since the last leader lease or leader. None is a silent peer."""
+    member, now = Member(tmp_path), 100.0 + seconds
+    member.timeouts.check_leader(100.0)
+    member.leads(leader)
+    member._raft(RaftState.lease_deadline_ns, 100 * 10**9)
+    member._raft(RaftState.committed_index, 19)
+    member._raft(RaftState.early_index, 20)
+    member.status.members, member.status.learners = (OWN, *applied), (LEARNER,)
+    TransportStateWriter(member.shm).set_peers(
+        [PeerStatus(peer, bool(index), applied_index=index or 0) for peer, index in applied.items()]
+    )
+    monkeypatch.setattr(env, "boottime_ns", lambda: int(now * 1e9))
+
+    assert member.timeouts.is_cut_off(now) == is_cut_off

@@ -15,7 +15,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission, Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS as TOO_MANY
-from trouped.kv.errors import TIMEOUT
+from trouped.kv.errors import TIMEOUT, Code
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 PROGRESS_SECONDS = 60.0
@@ -526,6 +526,17 @@ def test_each_create_waits_for_its_own_catch_up_and_requests_stay_in_order(
     second()
     seen = [(each.watch_id, each.canceled) for each in harness.call.responses]
     assert seen == [(0, False), (1, False), (2, False), (0, True)]
+
+
+def test_a_failed_catch_up_ends_the_stream_with_unavailable(harness: Harness) -> None:
+    harness.create(b"old")
+    harness.backend.lags = True
+    harness.send(create_request=pb.WatchCreateRequest(key=b"new"))
+
+    harness.backend.later_calls.pop()(TOO_MANY)
+
+    assert harness.call.status == (Code.UNAVAILABLE, TOO_MANY.text)
+    assert len(harness.call.responses) == 1
 
 
 def test_a_create_waits_for_the_catch_up_although_its_token_is_looked_up(harness: Harness) -> None:

@@ -73,11 +73,6 @@ LISTEN = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=h
         (["--auto-compaction-mode=x"], 'unknown auto-compaction-mode "x"'),
         (["--auto-compaction-mode="], "undefined auto-compaction-mode"),
         (
-            ["--feature-gates=LeaseCheckpointPersist=true"],
-            "enabling feature gate LeaseCheckpointPersist requires enabling feature gate "
-            "LeaseCheckpoint",
-        ),
-        (
             ["--compact-hash-check-time=-1m"],
             "--compact-hash-check-time must be >0 (set to -1m0s)",
         ),

@@ -46,7 +46,7 @@ class Harness:
         self.sent: list[LeaseAsk] = []
         self.reads: list[tuple[Any, Callable[[Any, Any], None]]] = []
         self.timers: list[Callable[[], None]] = []
-        self.leader = True
+        self.leader, self.is_cut_off = True, False
         self.now, self.ttl = 0.0, 10
         self.leases_sum: int | None = None
         self.when_current = lambda done: done(self.leases_sum)
@@ -57,6 +57,7 @@ class Harness:
             lambda seconds, callback: self.timers.append(callback),
             lambda: self.leader,
             timeout=7.0,
+            is_cut_off=lambda now: self.is_cut_off,
             clock=lambda: self.now,
             when_current=lambda done: self.when_current(done),
             min_ttl=2,
@@ -94,6 +95,17 @@ class Harness:
 @pytest.fixture
 def harness() -> Harness:
     return Harness()
+
+
+def test_a_member_that_is_cut_off_refuses_only_unanswered_renewals(harness: Harness) -> None:
+    harness.is_cut_off = True
+    harness.calls.ask(LeaseKind.APPLIED, 9, harness.asker, "revocation")
+    harness.calls.answered(harness.ask(5, 6), [AGAIN, AGAIN, 10])
+
+    harness.fire_timers(0.01)
+
+    assert harness.asker.answers == [("lease 6", 10), ("lease 5", NO_LEADER)]
+    assert (harness.sent[-1].leases, len(harness.calls)) == ([9], 1)
 
 
 def test_requests_of_one_iteration_share_a_message_and_settle_once(harness: Harness) -> None:

@@ -188,15 +188,19 @@ def test_unanswered_reads_are_eventually_forgotten() -> None:
     assert harness.reads.answered(harness.core.contexts[10]) == {"gateway-0": 10}
 
 
-def test_batches_are_proposed_in_order_but_an_urgent_one_first() -> None:
+def test_batches_are_proposed_in_order_but_urgent_ones_first() -> None:
     harness = Harness(Core())
     harness.proposals.add(b"a")
     harness.proposals.add(b"b")
 
+    harness.proposals.add(b"checkpoint", urgent=True)
+    harness.proposals.add(b"reset", urgent=True)
+    harness.submit()
+    harness.proposals.add(b"c")
     harness.proposals.add(b"expiry", urgent=True)
     harness.submit()
 
-    assert harness.core.proposed == [b"expiry", b"a", b"b"]
+    assert harness.core.proposed == [b"checkpoint", b"reset", b"a", b"b", b"expiry", b"c"]
 
 
 def test_refused_batches_stay_queued() -> None:
