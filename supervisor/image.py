@@ -1,7 +1,8 @@
 """Decides where all programs in trouped's image work, and their default data directory.
 
-Users of etcd's image mount their volume at its working directory, and users of Bitnami's at its
-data directory. Run as a module, this prints the working directory for the image's shell scripts.
+Users of etcd's image mount their volume at its working directory, and users of older ones or of
+Bitnami's at the data directory. Run as a module, this prints the working directory for the image's
+shell scripts.
 """
 
 import os
@@ -9,12 +10,15 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.image import AS_ETCD, IN_CONTAINER
+from trouped.base.start_error import StartError
 from trouped.storage.fs.presence import matching, path_exists
-from trouped.supervisor.volumes import mount_of
+from trouped.supervisor.volumes import mount_of, volatility
 
 WORKDIR: Final = Path("/var/lib/trouped")
 ETCD_WORKDIR: Final = Path("/var/lib/etcd")
 BITNAMI_DATA_DIR: Final = Path("/bitnami/etcd/data")
+OLD_ETCD_WORKDIR: Final = Path("/")
+"""The working directory of etcd's older images."""
 
 
 def enter_working_directory() -> None:
@@ -35,8 +39,25 @@ def default_data_dir(name: str) -> str:
     own = f"{name}.etcd"
     if not os.environ.get(IN_CONTAINER) or _may_have_data(Path(own)):
         return own
-    is_bitnamis = _may_have_data(BITNAMI_DATA_DIR) or not is_on_volume(ETCD_WORKDIR)
-    return str(BITNAMI_DATA_DIR) if is_bitnamis and is_on_volume(BITNAMI_DATA_DIR) else own
+    mounted = [place for place in other_data_dirs(name) if is_on_volume(place)]
+    for_new_data = own if is_on_volume(ETCD_WORKDIR) or not mounted else mounted[0]
+    return str(next(filter(_may_have_data, mounted), for_new_data))
+
+
+def other_data_dirs(name: str) -> list[Path]:
+    """Return the default data directories of Bitnami's image and of etcd's older ones."""
+    return [BITNAMI_DATA_DIR, OLD_ETCD_WORKDIR / f"{name}.etcd", OLD_ETCD_WORKDIR / "default.etcd"]
+
+
+def refuse_unused_volume(data_dir: Path) -> None:
+    """Raise StartError if a relative path would lose the data, but named a volume in old images."""
+    place = (OLD_ETCD_WORKDIR / data_dir).resolve()
+    is_unused = place != OLD_ETCD_WORKDIR and not data_dir.resolve().is_relative_to(place)
+    if is_unused and mount_of(place).point == place and (why := volatility(str(data_dir))):
+        advice = f"set --data-dir={place}"
+        if has_data(data_dir):
+            advice = f"copy the contents of {data_dir.absolute()} to that volume, and {advice}"
+        raise StartError(f"a volume is mounted at {place}, but {why}", advice=advice)
 
 
 def _may_have_data(directory: Path) -> bool:

@@ -36,7 +36,6 @@ from trouped.storage.archive.timeline import SETTLED_MS, SKEW_MS, Moment, format
 from trouped.storage.archive.v2 import TreeReplay
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import NewCluster, restore
-from trouped.storage.db.leases import load_leases
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.maintenance.compaction import prune_slice
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
@@ -46,6 +45,10 @@ UNCERTAIN_MS: Final = 1_000
 """A restore to a time says so if it may lack changes that are older than this."""
 _PRUNED_ROWS: Final = 10_000
 _UNRECORDED_STEP: Final = "warning: the clock went back after revision {}; check the restored data"
+_NO_V2_KEYS: Final = (
+    "v2 keys may be missing or outdated at this point, because release 0.8 wrote the backup or its "
+    "destination was down; a later point may have them"
+)
 SCRATCH_FAILURES: Final = (OSError, apsw.FullError, apsw.IOError, WalDiskError, WalSpaceError)
 """What `scratch_database` raises if its directory is full or unusable."""
 _SCRATCH_CLUSTER: Final = NewCluster("default", {"default": ["http://localhost:2380"]}, "scratch")
@@ -60,6 +63,8 @@ class Target:
 
     revision: int = NEVER
     time_ms: int = NEVER
+    needs_v2_keys: bool = False
+    """Whether a state that is known to lack v2 keys is an error."""
 
     def moment(self, chain: Chain) -> Moment | None:
         """Return the limit in time, if there is one. Raises ArchiveError."""
@@ -249,7 +254,7 @@ class Rebuild:
     def replay(self, store: SqliteStore, progress: Progress) -> None:
         """Advance a store that holds `base` to the target, in its open transaction.
 
-        Raises ArchiveError. The old cluster's alarms and lease checkpoints are cleared.
+        Raises ArchiveError. The old cluster's alarms are cleared.
         """
         snapshot, timeline = self._snapshot, self._chain.timeline
         if progress.revision != snapshot.position.revision:
@@ -257,9 +262,6 @@ class Rebuild:
         self.revision, self.sequence = progress.revision, snapshot.sequence
         self.time_ms = timeline.date(snapshot.sequence, snapshot.time_ms)
         store.save_alarms(())
-        # A lease may have been renewed since its checkpoint, and segments do not record that.
-        for lease in [lease for lease in load_leases(store) if lease.remaining_ttl]:
-            store.save_lease(replace(lease, remaining_ttl=0))
         writer, tree = HistoryWriter(store, progress.hash), TreeReplay(store)
         try:
             for batch in self._batches():
@@ -285,11 +287,10 @@ class Rebuild:
         except DamagedError as error:
             self._fail(str(error))
         self._check_result()
+        if tree.is_incomplete and self._target.needs_v2_keys:
+            raise ArchiveError(f"{_NO_V2_KEYS}. To restore it anyway, add --allow-missing-v2-keys")
         if tree.is_incomplete:
-            self._report(
-                "warning: v2 keys may be missing or outdated at this point, because release 0.8 "
-                "wrote the backup or its destination was down; a later point may have them"
-            )
+            self._report(f"warning: {_NO_V2_KEYS}")
         progress.hash = writer.hash
 
     def _check_result(self) -> None:

@@ -20,12 +20,18 @@ from typing import Any, Final
 
 import boto3
 import botocore.session
+from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from trouped.environment import env
 from trouped.storage.archive.bucket import CHUNK_BYTES
-from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
+from trouped.storage.archive.errors import (
+    ArchiveError,
+    DamagedError,
+    NameTakenError,
+    TransientError,
+)
 from trouped.storage.fs.timed_calls import HungError, TimedCalls
 
 PART_BYTES: Final = 8 << 20
@@ -42,6 +48,13 @@ SILENCE_SECONDS: Final = 20.0
 READ_ATTEMPTS: Final = 3
 _TOKEN: Final = "trouped-upload"  # the name of a metadata entry
 _REFUSALS: Final = (400, 401, 403)
+_TRANSIENT_STATUSES: Final = (408, 429, 500, 502, 503, 504, *range(520, 531))  # 52x: Cloudflare
+_TRANSIENT_ERRORS: Final = (
+    HungError,
+    exceptions.ConnectionError,
+    exceptions.HTTPClientError,
+    exceptions.IncompleteReadError,
+)
 _CONFIG: Final = Config(
     connect_timeout=SILENCE_SECONDS,  # urllib3 also sends the request under this timeout
     read_timeout=SILENCE_SECONDS,
@@ -255,11 +268,11 @@ class S3Bucket:
                 raise NameTakenError(f"{name} exists") from None
             if verb == "read" and code == "NoSuchKey":
                 raise DamagedError(f"{name} is missing") from None
-            raise ArchiveError(f"{failed}: the server answered {_advised(verb, code)}") from None
+            raise _kind(error)(f"{failed}: the server answered {_advised(verb, code)}") from None
         except (HungError, _ListingError) as error:
-            raise ArchiveError(f"{failed}: {error}") from None
+            raise _kind(error)(f"{failed}: {error}") from None
         except Exception as error:  # noqa: BLE001  # boto3's errors have no common base class
-            raise ArchiveError(f"{failed}: {_advised(verb, type(error).__name__)}") from None
+            raise _kind(error)(f"{failed}: {_advised(verb, type(error).__name__)}") from None
 
 
 class _ListingError(Exception):
@@ -292,6 +305,16 @@ def _model_loader() -> Any:
     12 MiB until the next full garbage collection.
     """
     return botocore.session.get_session().get_component("data_loader")
+
+
+def _kind(error: Exception) -> type[ArchiveError]:
+    if isinstance(error, ClientError):
+        is_transient = _status(error) in _TRANSIENT_STATUSES
+    else:
+        is_transient = (
+            isinstance(error, _TRANSIENT_ERRORS) and type(error) is not exceptions.SSLError
+        )
+    return TransientError if is_transient else ArchiveError
 
 
 def _status(error: ClientError) -> object:

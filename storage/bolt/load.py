@@ -5,6 +5,7 @@ work. The old cluster's members, Raft indexes and versions are not imported.
 """
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import chain
 from typing import Final
 from zlib import crc32
@@ -88,8 +89,8 @@ def load(
             done += size
             after_batch(done)
     _load_auth(file, store)
-    for lease in decode_leases(file):
-        store.save_lease(lease)
+    for lease in decode_leases(file):  # it may have been renewed since its checkpoint
+        store.save_lease(replace(lease, remaining_ttl=0))
     store.save_alarms(set(decode_alarms(file)))
     load_v2(file, store)
     if replay is not None:

@@ -13,14 +13,12 @@ from trouped.storage.fs.presence import matching, path_exists
 from trouped.supervisor import image
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.startup.data_directory import check_data_dir
-from trouped.supervisor.volumes import mount_of, volatility
+from trouped.supervisor.volumes import volatility
 
 PAGE_PORT: Final = "TROUPED_PAGE_PORT"
 """The environment variable that names the host's port for the status page."""
 ETCD_PLACES: Final = ("/var/lib/etcd", "/bitnami/etcd", "/var/etcd", "/etcd-data")
 """Where users of etcd's and Bitnami's images keep their data."""
-OLD_ETCD_WORKDIR: Final = Path("/")
-"""The working directory of etcd's older images."""
 
 
 def refuse_ambiguous_paths(config: Config) -> None:
@@ -34,7 +32,7 @@ def refuse_ambiguous_paths(config: Config) -> None:
         if not relative or Path(relative).is_absolute():
             continue
         places = [image.WORKDIR / relative, on_etcds := image.ETCD_WORKDIR / relative]
-        places += [image.BITNAMI_DATA_DIR] if flag == "data-dir" and not is_given else []
+        places += image.other_data_dirs(config.name) if flag == "data-dir" and not is_given else []
         seen = {}
         for path in places:
             try:
@@ -65,20 +63,6 @@ def _refuse_etcds_data(place: Path, depth: int = 1) -> None:
             check_data_dir(place)
         for child in matching(place, "*") if depth else ():
             _refuse_etcds_data(child, depth - 1)
-
-
-def refuse_unused_volume(config: Config) -> None:
-    """Raise StartError if the data would be lost beside a volume that older etcd images use."""
-    used = Path(config.data_dir)
-    names = ["default.etcd", f"{config.name}.etcd"]
-    for name in names if used.is_absolute() else [config.data_dir, *names]:
-        place = (OLD_ETCD_WORKDIR / name).resolve()
-        is_unused = place != OLD_ETCD_WORKDIR and not used.resolve().is_relative_to(place)
-        if is_unused and mount_of(place).point == place and (why := volatility(config.data_dir)):
-            advice = f"set --data-dir={place}"
-            if image.has_data(used):
-                advice = f"copy the contents of {used.absolute()} to that volume, and {advice}"
-            raise StartError(f"a volume is mounted at {place}, but {why}", advice=advice)
 
 
 def published_page_port(environ: Mapping[str, str]) -> int:

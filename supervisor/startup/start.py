@@ -29,11 +29,10 @@ from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import configured
 from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.supervisor.image import root_image_advice
+from trouped.supervisor.image import refuse_unused_volume, root_image_advice
 from trouped.supervisor.startup.container import (
     published_page_port,
     refuse_ambiguous_paths,
-    refuse_unused_volume,
     warn_if_memory_is_short,
     warn_if_unreachable,
     warn_if_volatile,
@@ -146,7 +145,7 @@ def start(config: Config, sink: LogSink) -> int:
     if os.environ.get(IN_CONTAINER):
         sink.log("info", "relative paths begin at the working directory", path=str(Path.cwd()))
         refuse_ambiguous_paths(config)
-        refuse_unused_volume(config)
+        refuse_unused_volume(Path(config.data_dir))
     config = _checked(config, sink)
     audit = _open_audit_log(config)
     raise_descriptor_limit()

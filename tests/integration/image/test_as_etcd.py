@@ -168,13 +168,13 @@ def test_bitnamis_consent_does_not_excuse_a_root_password(as_etcd: Start) -> Non
     assert "ETCD_ROOT_PASSWORD has no effect" in log_of(container)
 
 
-def test_a_volume_at_the_data_directory_of_older_images_must_be_used(
+def test_a_volume_at_the_data_directory_of_older_images_is_used(
     volume: str, as_etcd: Start
 ) -> None:
     options = (f"--volume={volume}:/default.etcd",)
 
-    assert refusal(as_etcd(options=options)) == "set --data-dir=/default.etcd"
-    assert_keeps_a_key(as_etcd, "--data-dir=/default.etcd", options=options)
+    assert refusal(as_etcd("--data-dir=default.etcd", options=options)).endswith("=/default.etcd")
+    assert_keeps_a_key(as_etcd, options=options)
 
 
 def test_data_of_the_default_image_is_not_left_behind(

@@ -107,12 +107,15 @@ def test_a_member_serves_what_etcdctl_has_restored(start: Start) -> None:
     assert docker("exec", second, "etcdctl", "get", "a", "--print-value-only") == "b"
 
 
-def test_a_volume_of_etcds_older_images_is_refused_until_it_is_used(start: Start) -> None:
-    refused = start(options=("--volume=/default.etcd",))
+def test_a_restore_and_a_member_use_the_volume_of_etcds_older_images(start: Start) -> None:
+    first = serving(start("--data-dir=/etcd-data", options=("--volume=/default.etcd",)))
+    for command in ("put a b", "snapshot save /tmp/backup.db", "snapshot restore /tmp/backup.db"):
+        docker("exec", first, "/usr/local/bin/etcdctl", *command.split())
 
-    assert docker("wait", refused) == "1"
-    (line,) = entries(refused, "fatal")
-    serving(start(line["advice"].split()[-1], options=("--volume=/default.etcd",)))
+    second = serving(start(options=(f"--volumes-from={first}",)))
+
+    assert docker("exec", second, "etcdctl", "get", "a", "--print-value-only") == "b"
+    assert "member" in docker("exec", second, "ls", "/default.etcd").split()
 
 
 def test_all_programs_work_on_a_volume_at_etcds_working_directory(start: Start) -> None:

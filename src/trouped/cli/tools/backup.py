@@ -10,6 +10,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -30,7 +31,13 @@ from trouped.kv.store import KV, REVISION_MAX
 from trouped.storage.archive.bucket import Bucket
 from trouped.storage.archive.catalog import Chain, list_chains
 from trouped.storage.archive.encryption import Identities, read_identities
-from trouped.storage.archive.errors import ArchiveError, DamagedError, WrongIdentityError
+from trouped.storage.archive.errors import (
+    ArchiveError,
+    DamagedError,
+    OutageError,
+    WrongIdentityError,
+)
+from trouped.storage.archive.patient_bucket import PatientBucket
 from trouped.storage.archive.rebuild import (
     SCRATCH_FAILURES,
     Meter,
@@ -64,7 +71,7 @@ NOT_VERIFIED: Final = 3
 def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Arguments], None]:
     """Make a handler that opens the backup at the URL in its arguments."""
 
-    @failing_on(ArchiveError, *FAILURES)
+    @failing_on(ArchiveError, OutageError, *FAILURES)
     def handler(arguments: Arguments) -> None:
         (url,) = arguments.positional
         if ":" not in url:
@@ -73,7 +80,7 @@ def _on_bucket(command: Callable[[Bucket, Arguments], None]) -> Callable[[Argume
             raise CommandError(f'there is no backup, because "{place}" is not a directory')
         previous = signal.signal(signal.SIGTERM, signal.default_int_handler)  # to clean up
         try:
-            command(open_bucket(url), arguments)
+            command(PatientBucket(open_bucket(url), warn), arguments)
         finally:
             signal.signal(signal.SIGTERM, previous)
 
@@ -178,12 +185,18 @@ def _set_aside(chain: Chain) -> list[str]:
 @_on_bucket
 def verify(bucket: Bucket, arguments: Arguments) -> None:
     """Run `troupectl backup verify`."""
-    identities = _identities(arguments)
-    chains = list_chains(bucket)
-    failed = unreplayed = 0
+    damaged: list[Chain] = []
+    try:
+        _verify(bucket, _identities(arguments), damaged)
+    except OutageError as error:
+        raise CommandError(str(error), FAILED if damaged else NOT_VERIFIED) from None
+
+
+def _verify(bucket: Bucket, identities: Identities | None, damaged: list[Chain]) -> None:
+    chains, unreplayed = list_chains(bucket), 0
     for previous, chain in pairwise([chains[0], *chains]):
         overall, verdict = Bar(), ": OK" if chain.snapshots else ""
-        with _scratch(FAILED if failed else NOT_VERIFIED) as scratch, progress_bar(overall) as bar:
+        with _scratch(FAILED if damaged else NOT_VERIFIED) as scratch, progress_bar(overall) as bar:
             lines, meter = _ProgressLines(bar), _meter(bar)
             try:
                 notes = problems = problems_of(
@@ -202,9 +215,10 @@ def verify(bucket: Bucket, arguments: Arguments) -> None:
             *_set_aside(chain),
             sep="\n",
         )
-        failed += bool(problems)
-    if failed:
-        raise CommandError(f"damaged chains: {failed} of {len(chains)}")
+        if problems:
+            damaged.append(chain)
+    if damaged:
+        raise CommandError(f"damaged chains: {len(damaged)} of {len(chains)}")
     choose_chain(chains, Target())  # raises an error if no snapshot leads to the newest state
     if unreplayed and identities:
         raise CommandError(
@@ -266,10 +280,9 @@ def _target(arguments: Arguments) -> Target:
 
 
 def _plan(
-    bucket: Bucket, arguments: Arguments, identities: Identities | None, bar: Bar
+    bucket: Bucket, target: Target, identities: Identities | None, bar: Bar
 ) -> tuple[Rebuild, list[Chain]]:
-    """Return the replay that the flags ask for, and the chains before the one that it uses."""
-    target = _target(arguments)
+    """Return the replay to a target, and the chains before the one that it uses."""
     chains = list_chains(bucket)
     chain = choose_chain(chains, target, identities)
     if identities and not chain.is_encrypted:
@@ -278,18 +291,32 @@ def _plan(
     return rebuild, [one for one in chains if one.number < (chain.base or chain).number]
 
 
+def _plan_restore(
+    bucket: Bucket, arguments: Arguments, identities: Identities | None, bar: Bar
+) -> tuple[Rebuild, list[Chain], int]:
+    """Extend `_plan` by the amount by which the revision is raised.
+
+    By default, the result also passes the revisions of later forced starts. A file must do that
+    too, because its own restore no longer sees the backup.
+    """
+    flags, bump = arguments.flags, bump_of(arguments)
+    target = replace(_target(arguments), needs_v2_keys=not flags["allow-missing-v2-keys"])
+    rebuild, earlier = _plan(bucket, target, identities, bar)
+    if "bump-revision" not in arguments.given:
+        step = flags["bump-revision"]
+        bump += round(rebuild.revisions_after(list_chains(bucket)) / step) * step
+    return rebuild, earlier, bump
+
+
 def _restore(bucket: Bucket, arguments: Arguments, identities: Identities | None) -> None:
-    bump = bump_of(arguments)
     if "output" in arguments.given:
         path = Path(arguments.flags["output"])
         with progress_bar() as bar:
-            rebuild = _restore_file(bucket, arguments, identities, path, bump, bar)
+            rebuild, bump = _restore_file(bucket, arguments, identities, path, bar)
     else:
         founding, path, wal_dir = new_member(arguments)
         with progress_bar() as bar, restoring(path, founding, wal_dir) as member:
-            rebuild, earlier = _plan(bucket, arguments, identities, bar)
-            if bump and "bump-revision" not in arguments.given:  # also pass later forced starts
-                bump += rebuild.revisions_after(list_chains(bucket)) // bump * bump
+            rebuild, earlier, bump = _plan_restore(bucket, arguments, identities, bar)
             with rebuild.base(member, earlier) as file:
                 make_database(file, member, founding, bump, rebuild.replay, rebuild.loaded)
             record_peer_tls(founding, member)
@@ -306,13 +333,8 @@ def _restore(bucket: Bucket, arguments: Arguments, identities: Identities | None
 
 
 def _restore_file(
-    bucket: Bucket,
-    arguments: Arguments,
-    identities: Identities | None,
-    path: Path,
-    bump: int,
-    bar: Bar,
-) -> Rebuild:
+    bucket: Bucket, arguments: Arguments, identities: Identities | None, path: Path, bar: Bar
+) -> tuple[Rebuild, int]:
     if arguments.given & {"data-dir", "wal-dir"}:
         raise UsageError("--output writes a snapshot file, so it excludes --data-dir and --wal-dir")
     if arguments.flags["output"] == "-" or arguments.flags["output"].endswith("/"):
@@ -322,7 +344,7 @@ def _restore_file(
         raise CommandError(f'output "{path}" exists')
     if not is_directory(path.parent):
         raise CommandError(f'the directory of output "{path}" does not exist')
-    rebuild, earlier = _plan(bucket, arguments, identities, bar)
+    rebuild, earlier, bump = _plan_restore(bucket, arguments, identities, bar)
     with (
         scratch_database(rebuild, path.parent, earlier, bump) as directory,
         (directory / "snapshot").open("x+b") as file,
@@ -336,7 +358,7 @@ def _restore_file(
         os.fsync(file.fileno())
         os.rename(file.name, path)
     OsFiles().sync_directory(path.parent)
-    return rebuild
+    return rebuild, bump
 
 
 def _size(name: str) -> int:
@@ -351,7 +373,7 @@ def _export(bucket: Bucket, arguments: Arguments, identities: Identities | None)
     key, end = key_range([arguments.flags["prefix"]], prefix=True, from_key=False)
     with ExitStack() as stack:
         with _scratch(FAILED) as scratch, progress_bar() as bar:
-            rebuild, earlier = _plan(bucket, arguments, identities, bar)
+            rebuild, earlier = _plan(bucket, _target(arguments), identities, bar)
             directory = stack.enter_context(scratch_database(rebuild, scratch, earlier))
         warn(f"keys at revision {rebuild.revision} of {format_time(rebuild.time_ms)}")
         header = ResponseHeader(revision=rebuild.revision)

@@ -1,6 +1,7 @@
 """`troupectl snapshot restore`, with the flags and messages of `etcdutl snapshot restore`."""
 
 import json
+import os
 import sys
 import time
 from collections.abc import Iterator, Mapping
@@ -10,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from trouped.base.image import IN_CONTAINER
 from trouped.base.start_error import StartError
 from trouped.cli.command import Arguments
 from trouped.cli.etcdctl.errors import UsageError, failing_on
@@ -29,7 +31,7 @@ from trouped.storage.salvage.images import is_database
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
-from trouped.supervisor.image import default_data_dir
+from trouped.supervisor.image import default_data_dir, refuse_unused_volume
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
 lazy from trouped.cli.tools.salvage import backup_of_database
@@ -131,6 +133,8 @@ def new_member(arguments: Arguments) -> tuple[NewCluster, Path, Path | None]:
     founding = _founding(arguments)
     data_dir = Path(flags["data-dir"] or default_data_dir(flags["name"]))
     wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
+    if os.environ.get(IN_CONTAINER):
+        refuse_unused_volume(data_dir)
     _check_directories_unused(data_dir, wal_dir)
     return founding, data_dir, wal_dir
 

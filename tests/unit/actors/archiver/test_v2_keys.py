@@ -6,6 +6,7 @@ from trouped.kv.machine import Machine
 from trouped.kv.v2.request import Verb
 from trouped.storage.archive import v2
 from trouped.storage.archive.catalog import list_chains
+from trouped.storage.archive.errors import ArchiveError
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.v2_tree import tree_rows
@@ -46,6 +47,8 @@ def test_changes_that_the_journal_has_dropped_get_a_snapshot(world, cluster, mon
     assert len(list_chains(cluster.store)) == 1
     world.restored(cluster.store, said.append, revision=revision)
     assert any("v2 keys may be missing" in line for line in said)
+    with pytest.raises(ArchiveError, match="--allow-missing-v2-keys"):
+        world.restored(cluster.store, revision=revision, needs_v2_keys=True)
 
 
 def test_changes_that_were_applied_without_the_journal_get_a_snapshot(world, cluster, monkeypatch):

@@ -15,6 +15,7 @@ from trouped.kv.batch import Op
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.urls import open_bucket
+from trouped.storage.archive.v2 import TreeReplay
 from trouped.storage.archive.verify import problems_of
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.status import status_of
@@ -128,6 +129,19 @@ def test_restore_passes_the_revisions_of_a_forced_start(backup, source, tmp_path
         f"as revision {2 * 10**9 + restored};"
         in backup("restore", *flags, "--data-dir", tmp_path / "new")[1]
     )
+    assert backup("restore", *flags, "--output", tmp_path / "file")[0] == 0
+    with BoltFile(tmp_path / "file") as file:
+        assert status_of(file).revision == 10**9 + restored  # its restore adds the other billion
+
+
+def test_a_restore_without_all_v2_keys_needs_consent(backup, tmp_path, monkeypatch):
+    monkeypatch.setattr(TreeReplay, "apply", lambda tree, *_: setattr(tree, "is_incomplete", True))
+
+    for flag in (f"--data-dir={tmp_path}/new", f"--output={tmp_path}/file"):
+        code, _, errors = backup("restore", flag)
+        assert (code, "add --allow-missing-v2-keys" in errors) == (1, True)
+        assert backup("restore", flag, "--allow-missing-v2-keys")[0] == 0
+    assert (backup("export")[0], backup("verify")[0]) == (0, 0)
 
 
 @also_encrypted

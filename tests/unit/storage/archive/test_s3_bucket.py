@@ -10,7 +10,12 @@ import pytest
 
 from tests.support.backup.fake_s3 import fake_s3, refusal, xml
 from tests.support.backup.s3 import KEY_ID, SECRET, s3_environment
-from trouped.storage.archive.errors import ArchiveError, DamagedError, NameTakenError
+from trouped.storage.archive.errors import (
+    ArchiveError,
+    DamagedError,
+    NameTakenError,
+    TransientError,
+)
 from trouped.storage.archive.urls import open_bucket
 
 s3 = pytest.importorskip("trouped.storage.archive.s3", reason="needs the extra trouped[s3]")
@@ -42,7 +47,7 @@ def failure_of(action):
     """Return the text of an error that claims neither damage nor a taken name."""
     with pytest.raises(ArchiveError) as caught:
         action()
-    assert caught.type is ArchiveError
+    assert caught.type in (ArchiveError, TransientError)
     assert SECRET not in str(caught.value)
     assert KEY_ID not in str(caught.value)
     return str(caught.value)
@@ -242,3 +247,30 @@ def test_upload_outlasts_a_server_that_stops_reading(server, bucket, monkeypatch
     server.pause_seconds = 4
     bucket.create("f/a", [content])
     assert (len(server.requests), len(server.objects["one/f/a"])) == (1, len(content))
+
+
+@pytest.mark.parametrize(
+    ("answer", "kind"),
+    [
+        ((502, b"Bad Gateway", {}), TransientError),
+        (refusal(503, "SlowDown"), TransientError),
+        ((200, b"cut", {"Content-Length": 100}), TransientError),
+        (refusal(403, "AccessDenied"), ArchiveError),
+        (refusal(501, "NotImplemented"), ArchiveError),
+    ],
+)
+def test_only_a_failure_that_may_pass_is_transient(server, bucket, answer, kind):
+    server.before = lambda request: answer
+
+    with pytest.raises(ArchiveError) as caught:
+        list(bucket.read("f/a"))
+
+    assert caught.type is kind
+
+
+def test_a_server_that_is_down_is_transient(server, bucket):
+    server.shutdown()
+    server.server_close()
+
+    with pytest.raises(TransientError, match="EndpointConnectionError"):
+        bucket.names("f")

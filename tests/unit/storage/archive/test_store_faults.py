@@ -1,4 +1,4 @@
-"""Restores and `verify` on a store that lists badly, has an unreadable object, or expires some."""
+"""Restores and `verify` on a store that lists badly, fails, or expires some objects."""
 
 from threading import Event
 
@@ -8,8 +8,9 @@ from tests.support.backup.fakes import MemoryBucket
 from tests.support.backup.source import restored
 from trouped.cli import troupectl
 from trouped.cli.tools import backup
+from trouped.storage.archive import patient_bucket
 from trouped.storage.archive.catalog import list_chains
-from trouped.storage.archive.errors import ArchiveError
+from trouped.storage.archive.errors import ArchiveError, TransientError
 from trouped.storage.archive.retention import Retention, expire
 from trouped.storage.archive.segment import segment_name
 from trouped.storage.archive.snapshots import list_snapshots
@@ -98,6 +99,71 @@ def test_unreadable_snapshot_that_is_ahead_of_the_segments_is_missed(source, buc
     bucket.unreadable = {source.snapshot().name}
     with pytest.raises(ArchiveError, match="last restorable revision before it is 1"):
         restored(bucket, tmp_path)
+
+
+@pytest.fixture
+def outage(bucket, monkeypatch):
+    """`outage(first, count)` fails that many calls, from the given one on. It returns all calls."""
+    monkeypatch.setattr(patient_bucket, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr("trouped.storage.archive.segment.PREFETCHED_SEGMENTS", 1)
+    read, names = bucket.read, bucket.names
+
+    def begin(first, count, kind=TransientError):
+        calls = []
+
+        def check():
+            calls.append(None)
+            if first <= len(calls) < first + count:
+                raise kind("the server answered HTTP 502")
+
+        def failing_read(name):
+            data = b"".join(read(name))
+            for half in (data[: len(data) // 2], data[len(data) // 2 :]):
+                check()
+                yield half
+
+        bucket.read, bucket.names = failing_read, lambda *where: check() or names(*where)
+        return calls
+
+    return begin
+
+
+@pytest.mark.parametrize("name", ["list", "verify", "export"])
+def test_a_short_outage_at_any_moment_changes_no_result(states, command, outage, name):
+    calls = outage(0, 0)
+    expected = command(name)[:2]
+
+    for first in range(1, len(calls) + 1, 1 if name == "list" else 4):
+        outage(first, 6)
+        code, output, errors = command(name)
+        assert (code, output) == expected
+        assert errors.count("trying again for 30 s") == 1
+
+
+@pytest.mark.parametrize("kind", [TransientError, ArchiveError], ids=["down", "refusing"])
+@pytest.mark.parametrize(("name", "exit_code"), [("list", 1), ("verify", 3), ("export", 1)])
+def test_a_lasting_outage_is_not_damage(
+    states, command, outage, monkeypatch, name, exit_code, kind
+):
+    monkeypatch.setattr(patient_bucket, "PATIENCE_SECONDS", 0)
+    calls = outage(0, 0)
+    command(name)
+
+    for first in range(1, len(calls) - 4, 1 if name == "list" else 4):
+        outage(first, 1 << 30, kind)
+        code, output, errors = command(name)
+        assert (code, output) == (exit_code, "")
+        assert errors.endswith("destination is unavailable: the server answered HTTP 502\n")
+
+
+def test_an_outage_that_ends_at_the_last_moment_is_not_damage(states, command, outage, monkeypatch):
+    monkeypatch.setattr(patient_bucket, "PATIENCE_SECONDS", 0)
+    calls = outage(0, 0)
+    expected = command("verify")[:2]
+
+    outage(len(calls) - 4, 1)
+
+    assert command("verify")[:2] == expected
 
 
 def test_restore_does_not_wait_for_a_download_that_it_does_not_need(states, bucket, tmp_path):

@@ -21,6 +21,7 @@ from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup import container, start
 
 OWN, ETCD, BITNAMI = "trouped/default.etcd", "etcd/default.etcd", "bitnami/data"
+OLD, M1 = "default.etcd", ["--name=m1", "--initial-cluster=m1=http://localhost:2380"]
 
 
 class AcceptedError(Exception):
@@ -70,7 +71,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(image, "ETCD_WORKDIR", tmp_path / "etcd")
     monkeypatch.setattr(image, "BITNAMI_DATA_DIR", tmp_path / BITNAMI)
     monkeypatch.setattr(container, "ETCD_PLACES", (tmp_path / "etcd", tmp_path / "bitnami"))
-    monkeypatch.setattr(container, "OLD_ETCD_WORKDIR", tmp_path)
+    monkeypatch.setattr(image, "OLD_ETCD_WORKDIR", tmp_path)
     monkeypatch.setattr(start, "_checked", accept)
     # Importing the real module would change this process's signal handlers.
     monkeypatch.setitem(sys.modules, "trouped.cli.server", SimpleNamespace(main=member))
@@ -97,6 +98,13 @@ def run(tmp_path, monkeypatch):
         (["bitnami"], [BITNAMI], ["--data-dir=own"], "trouped/own"),
         (["etcd", "bitnami"], [], [], ETCD),
         (["etcd", "bitnami"], [BITNAMI], [], BITNAMI),
+        ([OLD], [], [], OLD),
+        ([OLD], [], M1, OLD),
+        ([OLD, "m1.etcd"], [], M1, "m1.etcd"),
+        ([OLD, "bitnami"], [], [], BITNAMI),
+        ([OLD, "bitnami", "etcd"], [OLD], [], OLD),
+        ([OLD, "etcd"], [], [], ETCD),
+        ([OLD, "trouped"], [OWN], [], OWN),
     ],
 )
 def test_a_member_and_a_restore_choose_the_same_directory(run, mounts, data, flags, expected):
@@ -123,6 +131,7 @@ def test_volumes_mean_nothing_outside_the_image(run, monkeypatch):
         (["etcd"], [OWN, "etcd/raft"], ["--wal-dir=raft"], "trouped", "raft has no data, and"),
         (["etcd"], [ETCD], [], "other", f"has no data, and .*{ETCD} has data"),
         (["etcd"], [OWN], [], "etcd", f"has no data, and .*{OWN} has data"),
+        ([OLD], [OWN, OLD], [], "trouped", f"{OWN} has data, and .*/{OLD} has data"),
         ([ETCD], [], [], "trouped", f"{ETCD} is on a volume"),
     ],
 )
@@ -133,13 +142,7 @@ def test_an_ambiguous_path_is_refused(run, mounts, data, flags, workdir, seen):
 
 @pytest.mark.parametrize(
     ("volume", "data", "flags"),
-    [
-        ("default.etcd", [], []),
-        ("default.etcd", [OWN], []),
-        ("default.etcd", [], ["--name=m1"]),
-        ("m1.etcd", [], ["--name=m1"]),
-        ("data", [], ["--data-dir=data"]),
-    ],
+    [(OLD, [OWN], []), (OLD, [], [f"--data-dir={OLD}"]), ("data", [], ["--data-dir=data"])],
 )
 def test_data_is_not_lost_beside_the_volume_of_an_older_image(run, tmp_path, volume, data, flags):
     with pytest.raises(StartError, match=f"{volume}, but .* is on no volume") as refusal:
@@ -147,14 +150,12 @@ def test_data_is_not_lost_beside_the_volume_of_an_older_image(run, tmp_path, vol
 
     assert refusal.value.advice.endswith(f"set --data-dir={tmp_path / volume}")
     assert refusal.value.advice.startswith("copy") == bool(data)
+    with pytest.raises(StartError, match=f"{volume}, but .* is on no volume"):
+        troupectl.main()
 
 
 def test_the_volume_of_an_older_image_may_be_used(run, tmp_path):
     assert run(["default.etcd"], flags=[f"--data-dir={tmp_path}/default.etcd"]) == "default.etcd"
-
-
-def test_the_volume_of_an_older_image_may_stand_beside_the_datas(run):
-    assert run(["default.etcd", "trouped"]) == OWN
 
 
 @pytest.fixture
