@@ -7,7 +7,7 @@ Every method raises CallError if the source fails, and can then be called again.
 import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -41,6 +41,7 @@ from trouped.policy.migration.identity import is_same_answer, samples
 from trouped.storage.bolt.load import read_auth
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import decode_leases
+from trouped.storage.bolt.v2 import has_v2_keys
 
 SPOOL_BYTES: Final = 128 << 20
 """How much of the watch is buffered during the copy, so that no compaction can overtake it."""
@@ -51,6 +52,13 @@ NEXT_REVISION_SECONDS: Final = 30.0
 EVENTS_AT_ONCE: Final = 8192
 GONE_TTL: Final = 5
 """The TTL recorded for a lease that the source has already revoked, while its keys remain here."""
+SILENCE_SECONDS: Final = 5
+"""How long the watch may be silent while the source is ahead, before it is opened again."""
+V2_KEYS: Final = (
+    "the source has v2 keys, which a live migration would lose; move it with `troupectl snapshot "
+    "save` and `troupectl snapshot restore` instead, or delete those keys"
+)
+_ETCDS_BUCKET: Final = b"cluster"  # trouped's snapshots lack it
 _ID: Final = attrgetter("id")
 
 
@@ -89,6 +97,8 @@ class Copier:
         self._file = file
         self._response_bytes_max = response_bytes_max
         self._unfinished: list[Row] = []  # of a revision that the next fragment may continue
+        self._silence_seconds_max = SILENCE_SECONDS
+        self._has_v2_keys = self._is_etcd = False  # as the last snapshot has shown
         self._leases_lock = asyncio.Lock()
         self._unchecked_leases: list[int] = []
         self._replayed_leases: set[int] = set()  # those that a replay asked about during a poll
@@ -114,6 +124,8 @@ class Copier:
     ) -> None:
         replica, self._unfinished = self._replica, []
         if replica.refresh().phase == Phase.COPYING:
+            if self._has_v2_keys:  # downloading it again and again would load the source
+                raise SourceError(f"{V2_KEYS} and restart this cluster")
             await self._source.check_addresses()
         start = await self._source.read(needs_history=False)  # the watch is confirmed instead
         is_copied = replica.refresh().phase != Phase.COPYING
@@ -178,6 +190,7 @@ class Copier:
         """Load a snapshot in place of any partial copy, which may be of another cluster."""
         async with downloaded(self._source, self._file) as file:
             await self._source.confirm(watch)  # both must come from one server
+            self._refuse_v2_keys(file)
             await self._steps.take(Verb.BEGIN_COPY, start.cluster_id)
             await self._replace_users(file)  # first, so that the keys are never unprotected
             await self._replace_leases(file)
@@ -191,13 +204,43 @@ class Copier:
             Verb.END_COPY, history.revision, history.compact_revision, history.blanks
         )
 
+    def _refuse_v2_keys(self, file: BoltFile) -> None:
+        self._has_v2_keys, self._is_etcd = has_v2_keys(file), _ETCDS_BUCKET in file.buckets
+        if self._has_v2_keys:
+            raise SourceError(V2_KEYS)
+
+    async def check_v2_keys(self) -> None:
+        """Raise SourceError if the source has gained v2 keys. Only trouped's snapshots show any."""
+        if not self._is_etcd:
+            async with self._users_lock, downloaded(self._source, self._file) as file:
+                self._refuse_v2_keys(file)
+
+    async def _next_response(self, watch: Responses) -> bytes | None:
+        """Return a watch's next response, or raise SourceError if the watch seems to be dead.
+
+        etcd's proxy does not report if it fails to resume a watch. The source may also just be slow
+        to build a large response, so each further attempt waits twice as long.
+        """
+        silent_seconds = 0
+        while silent_seconds < self._silence_seconds_max:
+            is_ahead = self._source.revision > self._replica.revision
+            if not is_ahead:
+                self._silence_seconds_max = SILENCE_SECONDS
+            received_bytes = watch.received_bytes
+            with suppress(TimeoutError):
+                return await asyncio.wait_for(watch.next(), 1)
+            is_silent = is_ahead and watch.received_bytes == received_bytes
+            silent_seconds = silent_seconds + 1 if is_silent else 0
+        self._silence_seconds_max *= 2
+        raise SourceError(f"the source is ahead, but its watch was silent for {silent_seconds} s")
+
     async def _next_rows(self, watch: Responses) -> list[Row]:
         """Wait for a watch response, and return its whole revisions and those behind it."""
         rows, size = self._unfinished, 0
         is_cut = bool(rows)
         while not size or (len(watch) and size < BATCH_BYTES):
             try:
-                data = await watch.next()
+                data = await self._next_response(watch)
             except CallError as error:
                 if error.code == Code.RESOURCE_EXHAUSTED:
                     raise _OversizedError(error.text, error.code) from None

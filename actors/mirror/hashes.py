@@ -1,7 +1,8 @@
 """Compares HashKV of the copy and the source, on request and whenever the source may be another.
 
 The verification of a connection compares only a sample of the history. An *audit* follows it with
-the hashes, which cover everything, and ends the migration if they differ.
+the hashes, which cover everything, and ends the migration if they differ. It is due only after a
+new connection or Raft term. A mere pause of the source does not count, because a hash causes one.
 """
 
 import asyncio
@@ -42,7 +43,7 @@ class Hashes:
         self._steps = steps
         self._copier = copier
         self._now = asyncio.get_running_loop().time
-        self._audited = -1  # the value of `Source.verifications` that the last audit covers
+        self._audited = -1  # the value of `Source.epoch` that the last audit covers
         self._awaited = -1  # likewise for the last wait
         self._rests_until = 0.0
         self._attempt: asyncio.Future[None] = asyncio.Future()  # the next or the running audit
@@ -67,15 +68,15 @@ class Hashes:
 
     def _is_audit_due(self, within: float = 0.0) -> bool:
         return (
-            self._audited != self._source.verifications
+            self._audited != self._source.epoch
             and self._now() + within >= self._rests_until
             and self._replica.state.phase == Phase.FOLLOWING
         )
 
     async def await_audit(self) -> None:
         """Wait briefly for an audit that is due, so that nothing is added to a diverged copy."""
-        if self._is_audit_due(RETRY_SECONDS) and self._awaited != self._source.verifications:
-            self._awaited = self._source.verifications
+        if self._is_audit_due(RETRY_SECONDS) and self._awaited != self._source.epoch:
+            self._awaited = self._source.epoch
             with suppress(TimeoutError):
                 await asyncio.wait_for(asyncio.shield(self._attempt), QUICK_HASH_SECONDS)
 
@@ -83,10 +84,10 @@ class Hashes:
         """Compare at the copy's revision, if that is due. Raises DivergedError or CallError."""
         if not self._is_audit_due():
             return
-        verifications = self._source.verifications
+        epoch = self._source.epoch
         try:
             await self._source_revision()  # HashKV is a local read
-            verifications = self._source.verifications
+            epoch = self._source.epoch
             async with self._copier.compaction_lock:
                 found = await self._hash_copied()
                 if found is not None and found.problem:
@@ -96,9 +97,9 @@ class Hashes:
             if found is not None:
                 if found.problem and not await self._are_empty(found.revision):
                     raise DivergedError(found.problem)
-                self._audited = verifications
+                self._audited = epoch
         finally:
-            if self._audited != verifications:
+            if self._audited != epoch:
                 self._rests_until = max(self._rests_until, self._now() + RETRY_SECONDS)
             self._attempt.set_result(None)
             self._attempt = asyncio.Future()

@@ -120,6 +120,7 @@ class Promotion:
     async def _verify_and_hold(self) -> None:
         """Do the slow work while writes still flow, and then hold them."""
         self._check_alarms(await self.check_fences())
+        await self._copier.check_v2_keys()
         await self._copier.sync_users()
         await self._copier.sync_leases(checks_ttls=True)
         now = asyncio.get_running_loop().time

@@ -74,6 +74,11 @@ class Source:
         self._refused_until = -inf
         self.verifications = 0
         """How often the source's history has been verified."""
+        self.epoch = 0
+        """How often that has happened on a new connection or in a new Raft term."""
+        self._epoch_began: tuple[Session, int] | None = None
+        self.revision = 0
+        """The source's revision at the last linearizable read."""
 
     # --- verification -----------------------------------------------------------------------------
 
@@ -142,7 +147,10 @@ class Source:
             raise SourceError(text, Code.UNAVAILABLE) from None
         self._trust.grant(term, _now())
         self._was_copying = state.phase == Phase.COPYING
-        self.verifications += not self._doubt
+        if not self._doubt:
+            self.verifications += 1
+            self.epoch += (session, term) != self._epoch_began
+            self._epoch_began = session, term
         return session
 
     async def _dial(self) -> Session:
@@ -195,6 +203,8 @@ class Source:
             if error.code == Code.UNAVAILABLE:
                 self._trust.revoke()
             raise
+        if is_linearizable:
+            self.revision = header.revision
         if not self._doubt:  # otherwise the trust must run out, for another try
             self._trust.answered(header.raft_term, sent_at)
         return response

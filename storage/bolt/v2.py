@@ -47,6 +47,11 @@ def _encode(position: int, row: tuple[bytes, bytes, bytes, int, int, int, int]) 
     return _HEAD.pack(position, len(path)), _FIELDS.pack(*fields) + path + value
 
 
+def has_v2_keys(file: BoltFile) -> bool:
+    """Return whether a backup's tree has a key or a directory. Raises BoltError."""
+    return any(key != _INDEX for key, _ in file.entries(V2))
+
+
 def load_v2(file: BoltFile, store: SqliteStore) -> None:
     """Import a backup's tree, if it has one, into a store that has none. Raises BoltError."""
     if V2 not in file.buckets:

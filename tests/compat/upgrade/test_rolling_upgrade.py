@@ -4,6 +4,7 @@ import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
+from subprocess import DEVNULL, Popen
 
 import pytest
 
@@ -14,11 +15,12 @@ from tests.support.cluster_faults.history import History
 from tests.support.cluster_faults.links import keyed
 from tests.support.cluster_faults.load import Load
 from tests.support.cluster_faults.state_hashes import wait_hashes_agree
+from tests.support.lease.leases import attach, grant
 from tests.support.watch.history import PREFIX, read
 from tests.support.watch.resuming import WatcherStreams
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.pytest_trouped.member import trouped_binary
+from trouped.pytest_trouped.member import distro_binary, trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 KEYS = [PREFIX + b"%02d" % number for number in range(20)]
@@ -50,6 +52,24 @@ def observed(cluster: Cluster) -> Iterator[Load]:
     assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
 
 
+@contextmanager
+def leased(cluster: Cluster) -> Iterator[None]:
+    """Hold a lease that etcdctl renews and one that is left alone, and require that both last."""
+    client, leases = cluster.client(cluster.leader()), []
+    for ttl in (20, 3600):
+        leases.append(grant(client, ttl))
+        attach(client, b"leased/%d" % ttl, leases[-1])
+    command = [distro_binary("etcdctl"), f"--endpoints={','.join(cluster.endpoints)}"]
+    with Popen([*command, "lease", "keep-alive", f"{leases[0]:x}"], stdout=DEVNULL) as holder:
+        try:
+            yield
+        finally:
+            holder.kill()
+    client = cluster.client(cluster.leader())
+    found = client.range(pb.RangeRequest(key=b"leased/", range_end=b"leased0"))
+    assert [kv.lease for kv in found.kvs] == leases
+
+
 def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
     """Stop each member and start it as another version; the others go on taking writes."""
     for member in members:
@@ -70,7 +90,7 @@ def test_upgrade_and_downgrade_under_load_lose_nothing(
     made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
     if links == "keys":
         keyed(made, ["m1", "m2", "m3"])
-    with of_release(made, old) as cluster, observed(cluster) as load:
+    with of_release(made, old) as cluster, leased(cluster), observed(cluster) as load:
         replace(cluster.members, trouped_binary(), load)
         wait_hashes_agree(cluster.members)
         if links != "keys":

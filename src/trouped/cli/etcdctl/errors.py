@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from trouped.base.start_error import StartError
+
 FAILED: Final = 1
 BAD_CONNECTION: Final = 2
 BAD_FEATURE: Final = 4
@@ -32,4 +34,7 @@ def failing_on(*expected: type[Exception]) -> Iterator[None]:
     try:
         yield
     except expected as error:
-        raise CommandError(str(error)) from error
+        failure = CommandError(str(error))
+        if isinstance(error, StartError) and error.advice:
+            failure.add_note(f"Advice: {error.advice}.")
+        raise failure from error

@@ -18,16 +18,26 @@ from trouped.cli.etcdctl.client import explain, with_client
 from trouped.cli.etcdctl.config import client_config
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.output import warn
-from trouped.kv.errors import Code
+from trouped.kv.errors import AUTH_FAILED, Code
+from trouped.kv.migration.state import ENDED, OVERTAKEN
 from trouped.net.client.client import Client
 from trouped.net.client.errors import CallError, DeadlineError
 from trouped.net.go_syntax import SECOND, quote
+from trouped.policy.migration.fences import CORRUPT, SUPERSEDED
 
 Report = dict[str, Any]
 
 POLL_SECONDS: Final = 0.1
 STALL_SECONDS: Final = 10.0
-"""How long the source may be silent in a comparison. etcd can stall as it hashes and compacts."""
+"""How long a problem with the source may take to pass.
+
+etcd can stall as it hashes and compacts, and the cluster notices a recovery only seconds later.
+"""
+LASTING: Final = (
+    *(ENDED, OVERTAKEN, SUPERSEDED, CORRUPT, AUTH_FAILED.text),
+    *("--follow ", "trouped: ", "the leader is not copying", "the source has v2 keys"),
+)
+"""The beginnings of problems for which it is no use to wait."""
 UNFENCE_SECONDS: Final = 10.0
 """How long the command waits to see that a failed promotion has left no fence."""
 MAY_BE_FENCED: Final = (
@@ -39,30 +49,59 @@ MAY_BE_FENCED: Final = (
 def status(arguments: Arguments) -> None:
     """Run `troupectl follow status`."""
     flags = arguments.flags
+    seconds = flags["wait"] / SECOND
 
     async def work(client: Client) -> tuple[Report, bool]:
-        report = await _call(client, "Status")
-        if not flags["compare"] or report["phase"] != "following" or report["problem"]:
+        report = await _settled(client, await _call(client, "Status"))
+        if not (flags["compare"] and _can_compare(report)):
             return report, False
-        number = report["comparisons_wanted"] + 1
-        await _call(client, "Compare", number=number)
-        heard_at = time.monotonic()
-
-        def is_done(report: Report) -> bool:
-            nonlocal heard_at
-            if report["problem"] and report["source_revision"] is None:
-                return time.monotonic() - heard_at > STALL_SECONDS
-            heard_at = time.monotonic()
-            is_answered = report["comparison"]["number"] >= number
-            return bool(is_answered or report["problem"] or report["phase"] == "promoted")
-
-        return await _poll(client, is_done, flags["wait"] / SECOND), True
+        report = await _compared(client, report, seconds)
+        if _can_compare(report) and not report["comparison"]["revision"]:
+            report = await _compared(client, report, seconds)  # it may have met an old connection
+        return report, True
 
     report, has_compared = with_client(client_config(arguments), work)
     print(json.dumps(report) if arguments.wants_json else "\n".join(_lines(report)))
     problem = report["problem"] or (has_compared and report["comparison"]["problem"])
     if problem:
         raise CommandError(problem)
+
+
+def _can_compare(report: Report) -> bool:
+    return report["phase"] == "following" and not report["problem"]
+
+
+def _may_pass(report: Report) -> bool:
+    return bool(report["problem"]) and not report["problem"].startswith(LASTING)
+
+
+async def _settled(client: Client, report: Report) -> Report:
+    """Return the first status without a problem, or whose problem has lasted."""
+    deadline = time.monotonic() + STALL_SECONDS
+    while _may_pass(report) and time.monotonic() < deadline:
+        await asyncio.sleep(POLL_SECONDS)
+        report = await _call(client, "Status")
+    if _may_pass(report) and report["source_revision"] is not None:
+        report["problem"] = f"the source answers, but the leader reports: {report['problem']}"
+    return report
+
+
+async def _compared(client: Client, report: Report, seconds: float) -> Report:
+    """Ask for a comparison, and return the status after it."""
+    number = report["comparisons_wanted"] + 1
+    await _call(client, "Compare", number=number)
+    heard_at = time.monotonic()
+
+    def is_done(report: Report) -> bool:
+        nonlocal heard_at
+        if report["problem"] and report["source_revision"] is None:
+            return time.monotonic() - heard_at > STALL_SECONDS
+        heard_at = time.monotonic()
+        is_over = report["comparison"]["number"] >= number or report["phase"] == "promoted"
+        return is_over or bool(report["problem"] and not _may_pass(report))
+
+    report = await _poll(client, is_done, seconds)
+    return report if report["source_revision"] is None else await _settled(client, report)
 
 
 def _lines(report: Report) -> list[str]:

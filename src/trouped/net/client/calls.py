@@ -49,6 +49,11 @@ class Responses:
     def __len__(self) -> int:
         return len(self._messages)
 
+    @property
+    def received_bytes(self) -> int:
+        """How much has arrived, including parts of responses."""
+        return self._call.received_bytes
+
     def send(self, data: bytes) -> None:
         """Send a further request on a stream."""
         self._call.send(data)

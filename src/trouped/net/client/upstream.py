@@ -88,7 +88,7 @@ class Upstream:
 
     @contextmanager
     def keeping(self, connection: GrpcClientConnection) -> Iterator[None]:
-        """Keep a connection open for a call that stalls its member, while that is running."""
+        """Keep using a connection for a call that stalls its member, while that is running."""
         self._kept.append(connection)
         try:
             yield
@@ -97,8 +97,11 @@ class Upstream:
 
     async def give_up(self, connection: GrpcClientConnection) -> None:
         """Close a connection whose member does not serve, unless it is being kept."""
-        if not (connection in self._kept and await _is_running(connection)):
+        if not await self._is_kept(connection):
             connection.close()
+
+    async def _is_kept(self, connection: GrpcClientConnection) -> bool:
+        return connection in self._kept and await _is_running(connection)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -171,7 +174,7 @@ class Upstream:
                 continue
             calls_seen = connection.calls_begun + 1  # not counting the probe as use
             problem = await _why_not_serving(connection, PROBE_SECONDS)
-            if not problem or connection.lost:
+            if not problem or connection.lost or await self._is_kept(connection):
                 continue
             calls_seen = 0  # probe again even if the clients have given up
             try:

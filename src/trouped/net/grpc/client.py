@@ -65,6 +65,7 @@ class ClientCall:
         "_unread",
         "ended",
         "reader",
+        "received_bytes",
         "receiver",
         "status",
         "stream_id",
@@ -79,6 +80,7 @@ class ClientCall:
         self.reader = FrameReader(limit)
         self.status: tuple[int, str] | None = None
         self.ended = False
+        self.received_bytes = 0
         self._reading = True
         self._unread = 0  # bytes received but not yet returned to the server's window
 
@@ -113,6 +115,7 @@ class ClientCall:
 
     def take(self, data: bytes) -> None:
         """Process DATA bytes from the server, and deliver the messages they complete."""
+        self.received_bytes += len(data)
         if self._reading:
             self._connection.acknowledge(self.stream_id, len(data))
         else:

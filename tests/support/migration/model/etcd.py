@@ -50,7 +50,7 @@ class Etcd:
         """The last key of each revision, from revision 2."""
         self.puts = {}
         """The keys that each revision has put."""
-        self.index = 1
+        self.index, self.term = 1, 2
         self.received = []
         """The methods of the calls that were sent to this cluster."""
         for request in log:
@@ -85,7 +85,10 @@ class Etcd:
 
     def header(self, member_id=1):
         return pb.ResponseHeader(
-            cluster_id=self.cluster_id, member_id=member_id, revision=self.revision, raft_term=2
+            cluster_id=self.cluster_id,
+            member_id=member_id,
+            revision=self.revision,
+            raft_term=self.term,
         )
 
     def _answer(self, method, data):
@@ -104,7 +107,9 @@ class Etcd:
                 return pb.AuthStatusResponse(authRevision=1)
             case "Maintenance/Status":
                 errors = [f"memberID:{one} alarm:CORRUPT " for one in self.alarms]
-                return pb.StatusResponse(raftTerm=2, raftAppliedIndex=self.index, errors=errors)
+                return pb.StatusResponse(
+                    raftTerm=self.term, raftAppliedIndex=self.index, errors=errors
+                )
             case "Maintenance/HashKV":
                 return self._hash(pb.HashKVRequest.FromString(data).revision)
             case "Maintenance/Snapshot":

@@ -81,6 +81,10 @@ async def hang(world):
     world.chance.choice(world.addresses).hangs_until = now + world.chance.choice((0.5, 3, 8))
 
 
+async def lose_watches(world):
+    world.chance.choice(world.addresses).lose_watches()
+
+
 async def cut(world):
     world.chance.choice(world.addresses).cut()
 
@@ -99,7 +103,7 @@ async def compact(world):
 
 MISTAKES = (
     *(swap_address, lead_back, restore_source, clone_source, add_copy, add_copy),
-    *(promote, restart, hang, cut, step_clock, compact),
+    *(promote, restart, hang, cut, step_clock, compact, lose_watches),
 )
 
 

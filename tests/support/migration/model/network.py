@@ -51,6 +51,14 @@ class Address:
         for connection in list(self.connections):
             connection.close()
 
+    def watches(self):
+        return [call for one in self.connections for call in one.calls if "Watch" in call.path]
+
+    def lose_watches(self):
+        """Let the open watches fall silent, as etcd's proxy does if it cannot resume them."""
+        for call in self.watches():
+            call.task.cancel()
+
     def lead_to(self, server):
         self.server = server
         if self.kind != "proxy":
@@ -107,12 +115,12 @@ class Call:
     """Stands in for a ClientCall, and carries it out."""
 
     def __init__(self, connection, path, receiver):
-        self._connection, self._path, self._receiver = connection, path, receiver
-        self._task, self._addressee = None, connection.address.server
-        self.reading, self._message_bytes_max = True, inf
+        self._connection, self.path, self._receiver = connection, path, receiver
+        self.task, self._addressee = None, connection.address.server
+        self.reading, self._message_bytes_max, self.received_bytes = True, inf, 0
 
     def send(self, request, *, last):
-        self._task = asyncio.create_task(self._run(request))
+        self.task = asyncio.create_task(self._run(request))
 
     def limit_messages(self, bytes_max):
         self._message_bytes_max = bytes_max
@@ -120,7 +128,7 @@ class Call:
     def cancel(self):
         if self in self._connection.calls:
             self._connection.calls.remove(self)
-            self._task.cancel()
+            self.task.cancel()
 
     def end(self, code, text):
         if self in self._connection.calls:
@@ -130,7 +138,7 @@ class Call:
     async def _travel(self):
         address, now = self._connection.address, asyncio.get_running_loop().time
         await asyncio.sleep(random.uniform(0.0005, 0.003))
-        while now() < address.stalls_until and "Health" not in self._path:
+        while now() < address.stalls_until and "Health" not in self.path:
             await asyncio.sleep(0.05)
         while now() < address.hangs_until or (address.server is None and not self._connection.lost):
             await asyncio.sleep(0.05)
@@ -141,7 +149,7 @@ class Call:
             self.end(Code.UNAVAILABLE, "connection lost")
             return
         address = self._connection.address
-        method = self._path.removeprefix("/etcdserverpb.")
+        method = self.path.removeprefix("/etcdserverpb.")
         if address.server is self._addressee:  # no client can recall what a proxy has held
             address.server.received.append(method)
         try:
@@ -153,6 +161,7 @@ class Call:
                     self.end(Code.RESOURCE_EXHAUSTED, "received message larger than max")
                     return
                 self._connection.on_response(self, response)
+                self.received_bytes += response.ByteSize()
                 self._receiver.on_message(response.SerializeToString())
         except EtcdError as error:
             self.end(error.status.code, error.status.text)

@@ -1,4 +1,4 @@
-"""The audit of a source that has no keys, or very many."""
+"""The audit of a source that has no keys or very many, or that pauses."""
 
 import asyncio
 from contextlib import contextmanager
@@ -38,6 +38,34 @@ def stopping_for_hashes(world, how, times=inf):
 
     with patch.object(world.source, "serve", stop_and_serve):
         yield stopped
+
+
+@pytest.mark.parametrize("members", [1, 3])
+def test_a_slow_hash_does_not_cause_the_next(tmp_path, members, monkeypatch):
+    async def story(world):
+        world.addresses = [Address(world.source) for _ in range(members)]
+        with stopping_for_hashes(world, "stalls_until") as stalled:
+            await world.new_copy()
+            await asyncio.sleep(60)
+        assert len(stalled) == 1
+
+    monkeypatch.setattr("trouped.actors.mirror.hashes.AUDIT_REST", 0)
+    run(tmp_path, 1, story)
+
+
+@pytest.mark.parametrize(("event", "hashes"), [("pause", 1), ("connection", 2), ("term", 2)])
+def test_only_a_new_connection_or_term_brings_a_hash(tmp_path, event, hashes):
+    async def story(world):
+        (address,), _ = world.addresses, await world.new_copy()
+        await asyncio.sleep(3)
+        address.hangs_until = asyncio.get_running_loop().time() + 1.5
+        if event == "connection":
+            address.cut()
+        world.source.term += event == "term"
+        await asyncio.sleep(10)
+        assert world.source.received.count("Maintenance/HashKV") == hashes
+
+    run(tmp_path, 1, story)
 
 
 @pytest.mark.parametrize("members", [1, 3])
