@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from trouped.actors.peering.address_check import AddressCheck
@@ -17,6 +18,7 @@ from trouped.base.actor_config import ActorConfig
 from trouped.environment import env
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
+    CRL_POLL_SECONDS,
     WRONG_NAME,
     Certificates,
     TlsSettings,
@@ -24,6 +26,7 @@ from trouped.net.tls.certificates import (
     make_context,
     make_dialling_context,
     matches,
+    serials_of,
     subject_names,
 )
 from trouped.net.tls.handshake_errors import reason_of
@@ -122,6 +125,7 @@ class PeerTls:
         self._inbound = Certificates(inbound, self._log_reload, _inbound_context)
         self._outbound = Certificates(outbound, self._log_reload, make_dialling_context)
         self._lock = env.lock()
+        self._revocable: dict[ssl.SSLSocket, tuple[Certificates, set[int]]] = {}
 
     def _log_reload(self, msg: str, error: str) -> None:
         """Log a certificate reload or its failure, unless it repeats the previous line.
@@ -156,8 +160,11 @@ class PeerTls:
         """Check the peer's certificate after the handshake; return why it is rejected, or ""."""
         if tls.context.verify_mode == ssl.CERT_NONE:
             return ""
+        certificates = self._outbound if host else self._inbound
         try:
-            refusal = (self._outbound if host else self._inbound).refusal(tls)
+            if certificates.has_crl:  # first, so that no change of the CRL is missed
+                self._watch(tls, certificates)
+            refusal = certificates.refusal(tls)
             if not refusal and self._common_names and common_name(tls) not in self._common_names:
                 refusal = f"{WRONG_NAME}: common name {quote(common_name(tls))} is not allowed"
             if not refusal and not host and self._checks_address:
@@ -165,6 +172,35 @@ class PeerTls:
         except (ssl.SSLError, ValueError) as error:
             return f"tls: failed to parse certificate from peer: {error}"
         return refusal
+
+    def _watch(self, tls: ssl.SSLSocket, certificates: Certificates) -> None:
+        serials = serials_of(tls)
+        with self._lock:
+            if not self._revocable:
+                env.start_thread("peer-crl", self._poll_crl)
+            self._revocable[tls] = certificates, serials
+
+    def _poll_crl(self) -> None:
+        """Shut down the sockets of revoked certificates, until no socket is open.
+
+        Their owners then see the end of the connection, and close them.
+        """
+        while True:
+            env.sleep(CRL_POLL_SECONDS)
+            with self._lock:
+                self._inbound.reload_if_changed()
+                self._outbound.reload_if_changed()
+                for tls, (certificates, serials) in list(self._revocable.items()):
+                    if tls.fileno() < 0:
+                        del self._revocable[tls]
+                    elif why := certificates.revocation(serials):
+                        self._log.warning("closing a connection to a peer", error=why)
+                        del self._revocable[tls]
+                        with suppress(OSError):  # it has ended by itself
+                            # SSLSocket.shutdown would leave its owner with a plaintext socket.
+                            socket.socket.shutdown(tls, socket.SHUT_RDWR)
+                if not self._revocable:
+                    return
 
     def reason(self, error: OSError) -> str:
         """Describe a TLS failure for the log; return "" if the connection was merely closed."""

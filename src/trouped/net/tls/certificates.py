@@ -3,6 +3,7 @@
 The files are checked before each handshake, and read again if one has changed. If the new files are
 unusable, that is reported once and the previously loaded certificates stay in use. If nothing has
 been loaded yet, because a gateway started while the files were broken, every client is rejected.
+While there are connections, their owner also polls the CRL, and closes those that it lists.
 
 Error messages are worded like etcd's and Go's, wherever those have an equivalent.
 """
@@ -39,6 +40,7 @@ NAMES_REPORTED_MAX: Final = 5
 """How many of a certificate's names are listed in the error when none of them is allowed."""
 SECURITY_LEVEL_MIN: Final = 2
 """OpenSSL's level for 112 bits of security: RSA keys of 2048 bits, and no SHA-1 signatures."""
+CRL_POLL_SECONDS: Final = 1.0
 type Connected = ssl.SSLObject | ssl.SSLSocket
 _CERTIFICATE_LABELS: Final = (b"CERTIFICATE", b"X509 CERTIFICATE")
 _MFD_CLOEXEC: Final = 1
@@ -317,6 +319,8 @@ class Certificates:
         self._file_states: object = None
         self._context: ssl.SSLContext | None = None
         self._revoked: frozenset[int] | None = None if settings.client_crl_file else frozenset()
+        self._polled: frozenset[int] = frozenset()
+        self.has_crl = bool(settings.client_crl_file) and settings.wants_certificate
         self._names = settings.client_cert_allowed_hostname
 
     @property
@@ -364,14 +368,25 @@ class Certificates:
             return ""
         if self._revoked is None:
             return "the revocation list can't be read"
-        if self._revoked:
-            for serial in _serials(tls) & self._revoked:
-                return f"transport: certificate serial {serial:x} revoked"  # etcd's text
+        if self._revoked and (revocation := self.revocation(serials_of(tls))):
+            return revocation
         if self._names:
             presented = subject_names(tls)
             if not any(matches(allowed, presented) for allowed in self._names):
                 names = ", ".join(quote(value) for _, value in presented[:NAMES_REPORTED_MAX])
                 return f"{WRONG_NAME}: it is for {names or 'no host'}, which is not allowed"
+        return ""
+
+    def poll_crl(self) -> bool:
+        """Reload changed files, and return whether the CRL lists more than at the last call."""
+        self.reload_if_changed()
+        before, self._polled = self._polled, self._revoked or frozenset()
+        return self._polled is not before and not self._polled <= before
+
+    def revocation(self, serials: set[int]) -> str:
+        """Return why a chain with these serial numbers is refused, or "" if none is revoked."""
+        for serial in serials & (self._revoked or frozenset()):
+            return f"transport: certificate serial {serial:x} revoked"  # etcd's text
         return ""
 
     def name_of(self, tls: Connected) -> str:
@@ -388,7 +403,7 @@ def file_state(path: str) -> tuple[int, ...]:
     return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
-def _serials(tls: Connected) -> set[int]:
+def serials_of(tls: Connected) -> set[int]:
     """Return the serial numbers of the client's certificate and of the chain it has sent."""
     from cryptography import x509
 

@@ -10,7 +10,8 @@ Rules:
    established connections.
 2. A client that does not complete its handshake within `handshake_timeout` is disconnected. During
    the handshake, reading pauses once HANDSHAKE_BYTES_MAX of the client's input are unprocessed.
-3. No application data is passed on before the client's certificate has been accepted.
+3. No application data is passed on before the client's certificate has been accepted. The
+   connection is closed once the CRL lists that certificate.
 4. Bytes pass through each `ssl.MemoryBIO` in small slices. That buffer never shrinks, so one large
    read or write would keep its memory allocated for the life of the connection.
 """
@@ -33,12 +34,11 @@ from trouped.net.server import (
     ClientServer,
     peer_name,
 )
+from trouped.net.tls.certificates import CRL_POLL_SECONDS, Certificates, serials_of
 from trouped.net.tls.handshake_errors import NO_HANDSHAKE, reason_of
 
 if TYPE_CHECKING:
     import asyncio
-
-    from trouped.net.tls.certificates import Certificates
 
 HANDSHAKE_SECONDS: Final = 0.001
 HANDSHAKE_BYTES_MAX: Final = 16 * 1024
@@ -64,6 +64,23 @@ class Handshakes:
         self._clock = clock
         self._waiting: deque[TlsProtocol] = deque()
         self._is_scheduled = False
+        self.revocable: dict[TlsProtocol, set[int]] = {}
+        """With a CRL, the established connections and the serial numbers of their chains."""
+        self._is_polling = False
+
+    def poll_crl_later(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Keep closing the connections of revoked certificates, for as long as there are any."""
+        if self.revocable and not self._is_polling:
+            self._is_polling = True
+            loop.call_later(CRL_POLL_SECONDS, self._poll_crl, loop)
+
+    def _poll_crl(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._is_polling = False
+        self.poll_crl_later(loop)
+        if self.certificates.poll_crl():
+            for protocol, serials in list(self.revocable.items()):
+                if why := self.certificates.revocation(serials):
+                    protocol.expel(why)
 
     def queue(self, protocol: TlsProtocol) -> None:
         """Queue the next step of a client's handshake."""
@@ -243,6 +260,9 @@ class TlsProtocol(ClientProtocol):
         try:
             refusal = certificates.refusal(tls)
             self.certificate_name = certificates.name_of(tls)
+            if certificates.has_crl and not refusal:
+                self._handshakes.revocable[self] = serials_of(tls)
+                self._handshakes.poll_crl_later(self._server.loop)
         except (ssl.SSLError, ValueError) as error:
             refusal = f"tls: failed to parse certificate from client: {error}"
         if refusal:
@@ -274,6 +294,12 @@ class TlsProtocol(ClientProtocol):
         self.transport.close()
         self.wake_at = server.clock() + CLOSE_TIMEOUT  # in case it never reads the alert
         server.schedule(self)
+
+    def expel(self, why: str) -> None:
+        """Close an established connection at once, and report the reason."""
+        assert self.transport is not None
+        self._server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
+        self.abort()
 
     def _decrypt(self, data: memoryview) -> None:
         """Decrypt the pending input and `data` into the server's shared buffer, and pass it on."""
@@ -322,5 +348,6 @@ class TlsProtocol(ClientProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the open requests and release the TLS state."""
+        self._handshakes.revocable.pop(self, None)
         super().connection_lost(exc)
         self._tls = self._secured = None
