@@ -222,7 +222,9 @@ def _services(
         "Lease": LeaseService(backend, min_ttl=min_ttl, on_lost=errors.add),
         "Cluster": ClusterService(backend),
         "Maintenance": MaintenanceService(backend),
-        "Auth": AuthService(backend, passwords),
+        "Auth": AuthService(
+            backend, passwords, must_stay_on=bool(config.initial_root_password_file)
+        ),
         "Lock": watches.lock,
         "Election": watches.election,
         "Health": health,

@@ -78,7 +78,7 @@ def services(replica: Any) -> dict[bytes, Method]:
     by_name = {
         "KV": KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19),
         "Lease": LeaseService(replica, min_ttl=2, on_lost=lambda *_: None),
-        "Auth": AuthService(replica, PlainPasswords()),
+        "Auth": AuthService(replica, PlainPasswords(), must_stay_on=False),
         "Cluster": ClusterService(replica),
         "Maintenance": MaintenanceService(replica),
     }

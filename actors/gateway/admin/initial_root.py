@@ -13,7 +13,6 @@ from trouped.actors.gateway.kv.own_requests import Outcome
 from trouped.api.auth.root_password import read_root_password
 from trouped.base.start_error import StartError
 from trouped.kv.auth.initial_root import needs_root, root_requests
-from trouped.kv.auth.state import ROOT
 from trouped.kv.batch import Op
 from trouped.kv.errors import Status
 from trouped.transport.local.log import Logger
@@ -22,7 +21,7 @@ RETRY_SECONDS: Final = 1.0
 _ROOT: Final = "root to be created"
 _NO_EFFECT: Final = (
     "--initial-root-password-file has no effect, because this cluster has had other users or "
-    "roles: start without it, create root and run `etcdctl auth enable`"
+    "roles: start without it, create root if necessary, and run `etcdctl auth enable`"
 )
 
 
@@ -71,14 +70,9 @@ class InitialRoot:
             state = guard.full_state(view)
             if needs_root(state):
                 return _ROOT
-        if not (state.enabled or state.is_root(ROOT)):  # so `auth disable` is not the cause
+        if not state.enabled:
             self.error = _NO_EFFECT
             return "authentication to be enabled"
-        if not state.enabled:
-            self._log.warning(
-                "authentication is off despite --initial-root-password-file",
-                advice="run `etcdctl auth enable`, unless you have disabled it",
-            )
         return ""
 
     def _propose(self, password_hash: bytes) -> None:

@@ -67,8 +67,8 @@ def test_early_clients_are_refused_and_each_wait_is_logged(tmp_path: Path, flag:
 
 
 @pytest.mark.parametrize("steps_done", [0, 1, 2])
-def test_an_interrupted_setup_resumes_but_auth_disable_stands(
-    tmp_path: Path, flag: str, steps_done: int
+def test_an_interrupted_setup_resumes_and_cannot_be_undone(
+    tmp_path: Path, flag: str, steps_done: int, capfd
 ) -> None:
     with Member(tmp_path) as member:
         for command in ["user add root:sesame", "user grant-role root root"][:steps_done]:
@@ -78,14 +78,18 @@ def test_an_interrupted_setup_resumes_but_auth_disable_stands(
         assert not is_open(member.restart())
         eventually(lambda: "InitialRootCreated" in member.log, "it is audited")
 
-        etcdctl(member, "--user=root:sesame auth disable")
-        assert is_open(member.restart())
-        eventually(lambda: "authentication is off despite" in member.log, "it warns")
+        with pytest.raises(subprocess.CalledProcessError):
+            etcdctl(member, "--user=root:sesame auth disable")
+        assert "--initial-root-password-file" in capfd.readouterr().err
+        assert not is_open(member)
 
 
-def test_a_store_with_users_but_no_root_accepts_no_client(tmp_path: Path, flag: str) -> None:
+@pytest.mark.parametrize("has_root", [False, True])
+def test_a_store_with_other_users_accepts_no_client(tmp_path: Path, flag: str, has_root) -> None:
     with Member(tmp_path / "member") as member:
         etcdctl(member, "user add anna:sesame")
+        for command in ("user add root:sesame", "user grant-role root root") if has_root else ():
+            etcdctl(member, command)
         member.stop()
         member.flags = [*member.flags, flag]
         member.spawn()

@@ -159,7 +159,7 @@ def _check_not_revoked(user: str, revision: int, digest: object, source: Source)
     current = (source.auth or FRESH) >> 1
     record = Revocations.load(source.auth_rows, LOGINS_ROW)
     if digest is None:
-        is_valid = record.is_complete(revision, current)
+        is_valid = revision <= current and record.is_complete(revision, current)
     else:
         row = source.auth_rows(USER_ROW + user).get(USER_ROW + user)
         is_valid = row is not None and digest == _digest(User.FromString(row).password)

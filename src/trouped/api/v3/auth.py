@@ -40,6 +40,10 @@ from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call
 
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
+MUST_STAY_ON: Final = (
+    "trouped: authentication cannot be disabled at a member with --initial-root-password-file; "
+    "first restart all members without that flag"
+)
 NOT_BASE64: Final = "?"
 """Replaces a password hash with wrong padding, so that every member refuses it, as etcd does.
 
@@ -66,7 +70,9 @@ class Hasher(Protocol):
 class AuthService:
     """The methods of etcdserverpb.Auth."""
 
-    def __init__(self, backend: Backend, passwords: Hasher) -> None:
+    def __init__(self, backend: Backend, passwords: Hasher, *, must_stay_on: bool) -> None:
+        """`must_stay_on` means that this member would not start again without authentication."""
+        self._must_stay_on = must_stay_on
         self._backend = backend
         self._authenticator = backend.guard
         self._passwords = passwords
@@ -110,7 +116,10 @@ class AuthService:
             return
 
         def serve(view: View, call: Call) -> None:
-            if view.auth is None:
+            if self._must_stay_on:
+                self._authenticator.check_root(call, view)
+                call.finish(Code.FAILED_PRECONDITION, MUST_STAY_ON)
+            elif view.auth is None:
                 call.reply(self._backend.header(view.revision))
             else:
                 self._backend.soon(guarded(call, self._propose, AuthOp.DISABLE, data, call))

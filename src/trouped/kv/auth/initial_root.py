@@ -14,7 +14,7 @@ from trouped.kv.auth.state import ROOT, AuthState
 def needs_root(state: AuthState) -> bool:
     """Return whether authentication is off, and nothing but `root_requests` has changed the state.
 
-    `auth disable` raises the auth revision, so an operator's decision to open the cluster stands.
+    `auth disable` raises the auth revision, so a member does not undo it by itself.
     """
     own_changes = (ROOT in state.users) + state.is_root(ROOT)
     return not state.enabled and state.revision <= AuthState().revision + own_changes

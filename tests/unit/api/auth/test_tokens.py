@@ -50,6 +50,10 @@ VIEW: Any = SimpleNamespace(
 )
 
 
+def at_revision(auth_revision: int) -> Any:
+    return SimpleNamespace(**vars(VIEW) | {"auth": 2 * auth_revision + 1})
+
+
 def write_key_pair(directory: Path, method: str) -> tuple[Path, Path]:
     """Write a key for a method; return its private and public file."""
     key: Any = KEYS["RS256" if method.startswith("PS") else method]
@@ -90,7 +94,7 @@ def test_a_forged_or_malformed_jwt_is_rejected(tmp_path: Path) -> None:
     claims = {"username": "root", "revision": 7, "exp": time.time() + 60}
     expired = jwt.encode({**claims, "exp": time.time() - 1}, KEY)
 
-    assert tokens.find(jwt.encode(claims, KEY), VIEW, 0.0)[:2] == ("root", 7)
+    assert tokens.find(jwt.encode(claims, KEY), at_revision(7), 0.0)[:2] == ("root", 7)
     for token in (
         jwt.encode(claims, jwt.Key.from_secret(b"t" * 64, "HS256")),
         jwt.encode(claims, jwt.Key.from_secret(SECRET, "HS512")),
@@ -275,9 +279,16 @@ def test_the_limits_of_each_claim(hmac_options: str, claims: Any, found: Any) ->
     token = jwt.encode({"username": "anna", "revision": 3} | claims, KEY)
 
     if found:
-        assert tokens.find(token, VIEW, 50.0) == found
+        assert tokens.find(token, at_revision(found[1]), 50.0) == found
     else:
         assert refusal(tokens, token) == (EtcdError, INVALID_AUTH_TOKEN)
+
+
+def test_a_jwt_without_a_digest_must_not_be_ahead_of_the_cluster(hmac_options: str) -> None:
+    token = jwt.encode({"username": "anna", "revision": 4}, KEY)
+
+    with pytest.raises(TokenAheadError):
+        tokens_of(hmac_options, 0).find(token, at_revision(3), 0.0)
 
 
 def test_a_provisional_jwt_ends_with_the_provisional_state(hmac_options: str) -> None:

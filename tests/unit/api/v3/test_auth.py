@@ -48,7 +48,7 @@ class Harness:
         )
         self.backend = Backend(view=view)
         self.backend.guard.refresh(view)
-        self.service = AuthService(self.backend, Passwords())
+        self.service = AuthService(self.backend, Passwords(), must_stay_on=False)
         self.caller = Caller()
 
     def ask(self, method: str, request: Any = None) -> Any:
