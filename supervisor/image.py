@@ -37,11 +37,11 @@ def _skip_if_denied(error: OSError) -> None:
 def default_data_dir(name: str) -> str:
     """Return the data directory of a member or a restore that has no --data-dir."""
     own = f"{name}.etcd"
-    if not os.environ.get(IN_CONTAINER) or _may_have_data(Path(own)):
+    if not os.environ.get(IN_CONTAINER) or may_have_data(Path(own)):
         return own
     mounted = [place for place in other_data_dirs(name) if is_on_volume(place)]
     for_new_data = own if is_on_volume(ETCD_WORKDIR) or not mounted else mounted[0]
-    return str(next(filter(_may_have_data, mounted), for_new_data))
+    return str(next(filter(may_have_data, mounted), for_new_data))
 
 
 def other_data_dirs(name: str) -> list[Path]:
@@ -60,7 +60,8 @@ def refuse_unused_volume(data_dir: Path) -> None:
         raise StartError(f"a volume is mounted at {place}, but {why}", advice=advice)
 
 
-def _may_have_data(directory: Path) -> bool:
+def may_have_data(directory: Path) -> bool:
+    """Like `has_data`, but True for a directory that cannot be read."""
     try:
         return has_data(directory)
     except OSError:  # the member reports it, with a remedy, when it opens the directory

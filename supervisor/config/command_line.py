@@ -2,8 +2,8 @@
 
 1. `-x` and `--x` are equivalent. A value is given as `--x=v` or `--x v`; a boolean flag accepts
    only the first form.
-2. If a flag is repeated, the last value wins, unless the flag `accumulates`. Parsing stops at the
-   first non-flag argument.
+2. If a flag is repeated, the last value wins, unless the flag `accumulates`. protection.py may
+   refuse that. Parsing stops at the first non-flag argument.
 3. An environment variable is used if its flag is absent. An empty variable counts as unset.
 4. Setting both a flag and its variable is a fatal error, because the precedence would be unclear.
 """
@@ -53,6 +53,8 @@ class FlagValues:
     texts: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """The values of the flags as they were typed, without those that a later one has replaced."""
     unread: list[Unread] = field(default_factory=list)
+    replaced: list[Unread] = field(default_factory=list)
+    """The flags whose value a later, different one has replaced."""
     warnings: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     notes: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     """Messages to log at level info, each as (message, fields)."""
@@ -63,7 +65,11 @@ class FlagValues:
             fields: dict[str, object] = {"flag-name": flag.name}
             self.warnings.append(("flag is no longer supported - ignoring", fields))
         else:
-            self.values[flag.name] = read_value(flag, text, self.values[flag.name])
+            before = self.values[flag.name]
+            self.values[flag.name] = value = read_value(flag, text, before)
+            if flag.name in self.texts and value != before and not flag.accumulates:
+                reason = "the flag is given again"
+                self.replaced.append(Unread(flag.name, self.texts[flag.name], reason))
         self.explicit.add(flag.name)
         earlier = self.texts.get(flag.name, ()) if flag.accumulates else ()
         self.texts[flag.name] = (*earlier, text)

@@ -176,6 +176,14 @@ def _warnings(config: Config) -> Entries:
         if not url.is_secure and config.client_cert_auth:
             ignored = "--client-cert-auth is enabled; ignoring client cert auth for this URL"
             found.append((f"{text} {ignored}", shown))
+    peer_files = config.peer_cert_file or config.peer_key_file
+    for name, urls, is_set in (
+        ("auto-tls", config.listen_client_urls + config.listen_client_http_urls, config.auto_tls),
+        ("peer-auto-tls", config.listen_peer_urls, config.peer_auto_tls),
+        ("peer-cert-file", config.listen_peer_urls, peer_files),
+    ):
+        if is_set and not any(url.is_secure for url in urls):
+            found.append((f"--{name} has no effect on the listeners, whose URLs are not https", {}))
     if config.name == DEFAULT_NAME:
         text = (
             "it isn't recommended to use default name, please set a value for --name. Note that "

@@ -54,7 +54,8 @@ def _gathered(settings: FlagValues, environ: Mapping[str, str]) -> FlagValues:
     if path:
         beside = {f"--{name}": texts for name, texts in settings.texts.items()}
         beside |= {name: (text,) for name, text in variables.items()}
-        settings = _from_file(str(path))
+        replaced, settings = settings.replaced, _from_file(str(path))
+        settings.replaced = replaced
         reason = "flags and variables are ignored beside --config-file"
         settings.unread += [Unread(name, texts, reason) for name, texts in beside.items()]
         if in_variable != path and os.path.isfile(in_variable):

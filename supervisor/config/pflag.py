@@ -172,6 +172,17 @@ def read_options(options: Sequence[Option], argv: Sequence[str]) -> dict[str, An
     return {option.name: option.default for option in options} | read_values(settings)
 
 
+def replaced_options(options: Sequence[Option], argv: Sequence[str]) -> Iterator[str]:
+    """Yield the options that `read_options` has found with different values, except for lists."""
+    known = {option.name: option for option in options if option.kind != "strings"}
+    first: dict[str, Any] = {}
+    for name, text in scan(argv, {option.name: option for option in options}.get):
+        if name in known:
+            value = known[name].read(text, None)
+            if first.setdefault(name, value) != value:
+                yield name
+
+
 def describe(options: Sequence[Option], command: str) -> str:
     """Return the flags section of a usage text, sorted by name and aligned."""
     shown = {

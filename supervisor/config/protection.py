@@ -4,11 +4,16 @@ Protection is certificates, the root password, the backup and its encryption, an
 data. Such a setting can lack its effect in two ways: the member has not read it, or it has nothing
 to act on. Both are judged by the resulting configuration, so a misplaced key is harmless if
 another setting gives the same protection. No message repeats a value, which may be a secret.
+
+A server's own certificate restricts no client, so one beside `http` URLs is no reason to stop
+(defaults.py warns). A member without data also stops if it was told of a cluster in vain, because
+it would found another.
 """
 
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
 from typing import Final
 
 from trouped.base.flag import Flag, Kind
@@ -18,6 +23,8 @@ from trouped.supervisor.config.command_line import FlagValues, Unread
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.flags import default_value
+from trouped.supervisor.config.repeats import repeat_problems
+from trouped.supervisor.image import may_have_data
 
 
 def _client_tls(config: Config) -> str:
@@ -25,7 +32,7 @@ def _client_tls(config: Config) -> str:
 
 
 def _client_mtls(config: Config) -> str:
-    return _client_tls(config) or ("" if config.requires_client_certificates else "trusted-ca-file")
+    return _client_tls(config) or ("" if config.trusted_ca_file else "trusted-ca-file")
 
 
 def _peer_tls(config: Config) -> str:
@@ -38,11 +45,7 @@ def _peer_mtls(config: Config) -> str:
         return lack
     if config.peer_auto_tls and not config.peer_cert_file:
         return "peer-cert-file, because peer-auto-tls verifies no certificate"
-    return (
-        ""
-        if config.peer_client_cert_auth or config.peer_trusted_ca_file
-        else "peer-trusted-ca-file"
-    )
+    return "" if config.peer_trusted_ca_file else "peer-trusted-ca-file"
 
 
 def _backup(config: Config) -> str:
@@ -73,6 +76,10 @@ _NEEDS: Final[dict[str, Callable[[Config], str]]] = {
 }
 """The protective flags, each with a function that returns what it lacks to take effect, or ""."""
 
+_OWN_CERTIFICATE: Final = (_client_tls, _peer_tls)
+"""The needs of the flags that give a listener its certificate."""
+_CLUSTER_FLAGS: Final = ("initial-cluster", "initial-cluster-state", "follow")
+
 _OTHER_NAMES: Final = {
     "ca-file": "trusted-ca-file",  # until etcd 3.3
     "peer-ca-file": "peer-trusted-ca-file",
@@ -98,7 +105,7 @@ def _letters(name: str) -> str:
 _BY_LETTERS: Final = {
     _letters(spelling): SETTINGS[name]
     for spelling, name in (
-        *((name, name) for name in _NEEDS),
+        *((name, name) for name in (*_NEEDS, *_CLUSTER_FLAGS)),
         *((SETTINGS[name].file_key or name, name) for name in _NEEDS),
         *_OTHER_NAMES.items(),
     )
@@ -106,26 +113,49 @@ _BY_LETTERS: Final = {
 
 
 def check_protection(config: Config, settings: FlagValues) -> None:
-    """Raise ConfigError if a protective setting has no effect."""
-    for unread in settings.unread:
-        flag = _meant(unread.name)
-        if (
-            flag
-            and _asks(unread, flag, config)
-            and not _is_in_effect(unread, flag, config, settings)
-        ):
-            raise ConfigError(
-                f"{unread.name} has no effect, because {unread.reason}: "
-                f"remove it, and {_remedy(flag, config)}"
-            )
+    """Raise ConfigError, with all that must change, if a protective setting has no effect."""
+    problems = [
+        *repeat_problems(replaced.name for replaced in settings.replaced),
+        *_unread_problems(config, settings),
+        *_unmet_needs(config, settings),
+    ]
+    if problems:
+        raise ConfigError("; ".join(dict.fromkeys(problems)))
+
+
+def _unread_problems(config: Config, settings: FlagValues) -> Iterator[str]:
+    wants_tls = any("https://" in text for unread in settings.unread for text in unread.texts)
+    replaced = [one for one in settings.replaced if one.name in _CLUSTER_FLAGS]
+    for unread in (*settings.unread, *replaced):
+        if not ((flag := _meant(unread.name)) and _asks(unread, flag, config)):
+            continue
+        need = _NEEDS.get(flag.name)
+        if need is None and _has_data(config):
+            continue
+        if need in _OWN_CERTIFICATE and need(config) and not wants_tls:
+            continue
+        if not _is_in_effect(unread, flag, config, settings):
+            remedy = _remedy(flag, config)
+            yield f"{unread.name} has no effect, because {unread.reason}: remove it, and {remedy}"
+
+
+def _has_data(config: Config) -> bool:
+    return may_have_data(Path(config.data_dir)) or may_have_data(config.wal_directory)
+
+
+def _unmet_needs(config: Config, settings: FlagValues) -> Iterator[str]:
     for name, need in _NEEDS.items():
-        value = settings.values[name]
-        if value not in (default_value(SETTINGS[name]), ("",)) and (lack := need(config)):
-            raise ConfigError(f"{name} has no effect without {lack}: set that, or remove {name}")
+        is_set = settings.values[name] not in (default_value(SETTINGS[name]), ("",))
+        if not (is_set and need not in _OWN_CERTIFICATE and (lack := need(config))):
+            continue
+        if name.endswith("client-cert-auth") and lack.endswith("trusted-ca-file"):
+            yield f"{name} would trust every CA of the system: set {lack} to those that you mean"
+        else:
+            yield f"{name} has no effect without {lack}: set that, or remove {name}"
 
 
 def _meant(name: str) -> Flag | None:
-    """Return the protective flag that a name means, whatever its level, case and punctuation."""
+    """Return the checked flag that a name means, whatever its level, case and punctuation."""
     levels = [_letters(level) for level in name.split(".")]
     side = "peer" if any("peer" in level for level in levels[:-1]) else ""
     for start in range(len(levels)):

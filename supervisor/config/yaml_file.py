@@ -8,6 +8,7 @@ because the dropped text may be what protects the member.
 import base64
 import math
 import re
+import unicodedata
 from contextlib import suppress
 from typing import Any, Final
 
@@ -26,6 +27,8 @@ _KEYWORDS: Final = {
     for word in words.split(" ")
     for form in (word, word.title(), word.upper())
 }
+_HARMLESS: Final = " \N{ZERO WIDTH NON-JOINER}\N{ZERO WIDTH JOINER}"
+"""The joiners are parts of words in several scripts, and of emoji."""
 _FLOAT: Final = r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?"
 
 
@@ -48,6 +51,7 @@ def read_yaml(data: bytes, *, merges_first: bool = False) -> yaml.Node | None:
     In YAML, a merge yields to all keys of its mapping, and in etcd only to those that follow it.
     Without `merges_first`, a file is refused if that matters.
     """
+    _refuse_invisible_characters(decode(data))
     try:
         composer = _Composer(data, merges_first)
         document = composer.get_node() if composer.check_node() else None
@@ -72,6 +76,15 @@ def read_yaml(data: bytes, *, merges_first: bool = False) -> yaml.Node | None:
     except ValueError, OverflowError:  # only without libyaml
         raise YamlError("invalid YAML: an escape or a version is out of range", 1) from None
     return document
+
+
+def _refuse_invisible_characters(text: str) -> None:
+    """Text from a web page may have them. They would make another key or path look the same."""
+    for number, line in enumerate(text.split("\n"), 1):
+        for character in "" if line.isascii() else re.split(r"(?:^|[ \t])#", line, maxsplit=1)[0]:
+            if unicodedata.category(character) in ("Zs", "Cf") and character not in _HARMLESS:
+                name = f"{unicodedata.name(character).lower()} (U+{ord(character):04X})"
+                raise YamlError(f"remove the {name}, or replace it with a space", number)
 
 
 class _Composer(yaml.composer.Composer, yaml.resolver.BaseResolver):

@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple
 from trouped.base.start_error import StartError
 from trouped.cli.proxy_flags import GATEWAY, GRPC_PROXY, NOT_BUILT
 from trouped.supervisor.config.errors import HelpRequested
-from trouped.supervisor.config.pflag import Option, OptionError, describe, read_options
+from trouped.supervisor.config.pflag import (
+    Option,
+    OptionError,
+    describe,
+    read_options,
+    replaced_options,
+)
+from trouped.supervisor.config.repeats import repeat_problems
 
 
 class Command(NamedTuple):
@@ -43,8 +50,9 @@ def run(argv: Sequence[str]) -> int:
     options = command.options
     start: Callable[[dict[str, Any]], int] = import_module(command.module).start
     usage = f"Usage:\n  trouped {name} start [flags]\n\nFlags:\n{describe(options, 'start')}"
+    flags = [*rest[:at], *rest[at + 1 :]]
     try:
-        values = read_options(options, [*rest[:at], *rest[at + 1 :]])
+        values = read_options(options, flags)
     except HelpRequested:
         print(f"{command.about}\n\n{usage}", end="")
         return 0
@@ -52,6 +60,8 @@ def run(argv: Sequence[str]) -> int:
         return _refuse(error, usage)
     gc.enable()  # it was turned off while modules were loaded
     try:
+        if problems := "; ".join(repeat_problems(replaced_options(options, flags))):
+            raise StartError(problems)
         for option in options:
             if option.usage == NOT_BUILT and values[option.name]:
                 raise StartError(f"--{option.name} is {NOT_BUILT}")

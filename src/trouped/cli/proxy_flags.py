@@ -11,13 +11,7 @@ GATEWAY: Final = (
     Option("discovery-srv", "string", "", "DNS domain used to bootstrap initial cluster"),
     Option("discovery-srv-name", "string", "", "service name to query when using DNS discovery"),
     Option("insecure-discovery", "bool", False, "accept insecure SRV records"),
-    Option(
-        "trusted-ca-file",
-        "string",
-        "",
-        "path to the client server TLS CA file for verifying the discovered endpoints when "
-        "discovery-srv is provided.",
-    ),
+    Option("trusted-ca-file", "string", "", "refused, because the gateway passes TLS through"),
     Option("endpoints", "strings", ("127.0.0.1:2379",), "comma separated etcd cluster endpoints"),
     Option("retry-delay", "duration", MINUTE, "duration of delay before retrying failed endpoints"),
 )

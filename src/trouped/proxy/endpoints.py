@@ -4,7 +4,6 @@ import socket
 from contextlib import closing
 from typing import Final
 
-from trouped.base.start_error import StartError
 from trouped.daemon.log_sink import LogSink
 from trouped.net.dial_errors import dial_error
 from trouped.net.srv_records import SrvRecord, client_records
@@ -14,7 +13,7 @@ DIAL_SECONDS: Final = 5.0
 
 
 def discover(
-    sink: LogSink, domain: str, suffix: str, *, authority: str, insecure: bool
+    sink: LogSink, domain: str, suffix: str, *, insecure: bool
 ) -> list[tuple[str, SrvRecord]]:
     """Return the URL and SRV record of each member in a domain; nothing if `domain` is empty.
 
@@ -28,8 +27,6 @@ def discover(
     if insecure:
         return found
     sink.log("info", "validating discovered SRV endpoints", **fields)
-    if authority:
-        _check_ca_file(authority)
     faults = {url: _fault_of(url) for url, _ in found}
     valid = [(url, record) for url, record in found if not faults[url]]
     fields["endpoints"] = [url for url, _ in valid]
@@ -39,15 +36,6 @@ def discover(
     else:
         sink.log("info", "using validated discovered SRV endpoints", **fields)
     return valid
-
-
-def _check_ca_file(path: str) -> None:
-    from trouped.net.tls.certificates import CertificateError, make_client_context
-
-    try:
-        make_client_context("h2", authority=path)
-    except CertificateError as error:
-        raise StartError(str(error)) from None
 
 
 def _fault_of(url: str) -> str:

@@ -34,7 +34,7 @@ def start(values: dict[str, Any]) -> int:
     """Serve until the process is ended; return the exit code. Raises StartError."""
     sink = LogSink(level="info", log_format="json", outputs=("stderr",))
     sink.log("info", "Running: ", args=sys.argv, caller="gateway")
-    if values["trusted-ca-file"] and (values["insecure-discovery"] or not values["discovery-srv"]):
+    if values["trusted-ca-file"]:
         raise StartError(
             "--trusted-ca-file has no effect, because the gateway passes TLS through: remove it, "
             "and set it on the members"
@@ -43,7 +43,6 @@ def start(values: dict[str, Any]) -> int:
         sink,
         values["discovery-srv"],
         values["discovery-srv-name"],
-        authority=values["trusted-ca-file"],
         insecure=values["insecure-discovery"],
     )
     try:

@@ -13,7 +13,6 @@ import yaml
 
 from trouped.net.durations import duration_in
 from trouped.net.go_syntax import SECOND
-from trouped.net.text_files import decode
 from trouped.scenario.plan import ScenarioError
 from trouped.supervisor.config.yaml_file import TAG, YamlError, is_null, line_of, read_yaml
 
@@ -26,9 +25,6 @@ def read_document(data: bytes) -> Value:
     """Parse the bytes of a file. Raises ScenarioError."""
     if len(data) > FILE_BYTES_MAX:
         raise ScenarioError(f"the file is larger than {FILE_BYTES_MAX >> 10} KiB")
-    before, found, _ = decode(data).partition("\N{NO-BREAK SPACE}")  # as copied from a web page
-    if found:
-        raise ScenarioError("replace the no-break spaces with spaces", before.count("\n") + 1)
     try:
         node = read_yaml(data, merges_first=True)
     except YamlError as error:

@@ -170,6 +170,7 @@ def test_invalid_flags_are_refused_as_by_etcd(flags: str, text: str) -> None:
 @pytest.mark.e2e
 def test_a_ca_file_that_would_verify_nothing_is_refused() -> None:
     command = [trouped_binary(), "gateway", "start", "--trusted-ca-file=ca"]
+    command.append("--discovery-srv=store.invalid")
 
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
 

@@ -412,6 +412,7 @@ def test_a_namespace_is_all_that_clients_see(member: Member, tmp_path: Path) -> 
         assert malformed.text.startswith("grpc: error unmarshalling request")
         deleted = inside.call(pb.DeleteRangeRequest(key=b"k", prev_kv=True), pb.DeleteRangeResponse)
         assert [pair.key for pair in deleted.prev_kvs] == [b"k"]
+        assert inside.raw("/etcdserverpb.Maintenance/Snapshot", b"").code == "PERMISSION_DENIED"
 
 
 def test_deeply_nested_txns_are_answered_below_a_namespace(member: Member, tmp_path: Path) -> None:
@@ -551,8 +552,14 @@ def test_invalid_flags_are_refused_in_one_line(flag: str, text: str) -> None:
     assert refusal(flag).splitlines()[-1] == text
 
 
+def test_two_values_of_a_protective_flag_are_refused() -> None:
+    flags = ("--namespace=a/", "--namespace=b/", "--cacert=x", "--cacert=x", "--endpoints=a:1,b:1")
+
+    assert refusal(*flags).strip() == "--namespace is given twice, with different values: keep one"
+
+
 def test_certificates_for_plaintext_members_are_refused() -> None:
-    assert "have no effect" in refusal("--cacert=x", "--endpoints=http://127.0.0.1:1")
+    assert "has no effect" in refusal("--cacert=x", "--endpoints=http://127.0.0.1:1")
 
 
 def test_pipelined_watch_requests_are_answered_as_by_a_member(member: Member, proxy: Proxy) -> None:

@@ -124,7 +124,7 @@ def fault(text: str) -> str:
         ("name: a\nload: {keys: 1\n", 3, "invalid YAML.*from line 2"),
         ("name: a\nload: *missing\n", 2, "undefined alias"),
         (b"name: a\ndescription: caf\xe9\n", 2, "save the file as UTF-8"),
-        ("name: a\nload:\xa0{}\n", 2, "no-break spaces"),
+        ("name: a\nload:\xa0{}\n", 2, "no-break space"),
         ('name: "\\UFFFFFFFF"\n', 1, "escape"),
         ('name: "\\0"\n', 1, "invalid character"),
         ("name: !!python/name:os.system\n", 1, "tag .* is not supported"),

@@ -1,7 +1,8 @@
 """Implements --namespace: adds a prefix to the keys in requests, and strips it from responses.
 
 Clients see only the keys under the prefix. Requests about users and roles, and all others without
-keys, pass through unchanged.
+keys, pass through unchanged, except for a snapshot. A namespace is therefore no access control:
+only users and roles confine a client.
 """
 
 from collections.abc import Callable
@@ -11,12 +12,21 @@ from typing import Any
 from google.protobuf.message import Message
 
 from trouped.base.key_names import prefix_end
-from trouped.kv.errors import EMPTY_KEY, EtcdError
+from trouped.kv.errors import EMPTY_KEY, Code, EtcdError
+from trouped.net.grpc.call import Call
 from trouped.net.grpc.rpcs import Keys, Rpc
 from trouped.proxy.grpc.nested_txns import change_txn_response
 
 Change = Callable[[bytes], bytes]
 """Rewrites a serialized message as it passes through the proxy. Raises DecodeError."""
+
+
+def refuse_snapshot(call: Call, _: bytes) -> None:
+    """Handle the Snapshot RPC, whose file would have the keys of every namespace."""
+    call.finish(
+        Code.PERMISSION_DENIED,
+        "trouped: a proxy with --namespace serves no snapshot, which has all keys; ask a member",
+    )
 
 
 class Namespace:

@@ -49,7 +49,7 @@ from trouped.proxy.errors import contain_exceptions
 from trouped.proxy.grpc.forwarding import Forwarder, credentials
 from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import Renewals
-from trouped.proxy.grpc.namespace import Namespace
+from trouped.proxy.grpc.namespace import Namespace, refuse_snapshot
 from trouped.proxy.grpc.watches import Watches
 from trouped.transport.local.cgroup import usable_memory_bytes
 
@@ -68,7 +68,6 @@ def start(values: dict[str, Any]) -> int:
             sink,
             values["discovery-srv"],
             values["discovery-srv-name"],
-            authority=values["cacert"],
             insecure=values["insecure-discovery"],
         )
         endpoints = [url for url, _ in found] or values["endpoints"]
@@ -153,8 +152,10 @@ class GrpcProxy:
         )
         members = tuple(Endpoint.parse(endpoint, is_secure=uses_tls) for endpoint in endpoints)
         secure = any(member.is_secure for member in members)
-        if (values["cacert"] or values["cert"]) and not secure:
-            raise StartError("--cacert and --cert have no effect: write https:// in --endpoints")
+        if values["cacert"] and not secure:
+            raise StartError("--cacert has no effect: write https:// in --endpoints")
+        if values["cert"] and not secure:
+            self._log("warn", "--cert has no effect, because --endpoints are not https")
         config = ClientConfig(
             members,
             in_server=True,
@@ -178,6 +179,8 @@ class GrpcProxy:
         }
         if self._values["advertise-client-url"]:
             own["Cluster/MemberList"] = self._list_itself
+        if namespace is not None:
+            own["Maintenance/Snapshot"] = refuse_snapshot
         forwarder = Forwarder(self._upstream, self._values["max-send-bytes"], namespace)
         return {
             rpc.path: method_of(rpc, own.get(rpc.name) or forwarder.handler(rpc))

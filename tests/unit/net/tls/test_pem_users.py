@@ -6,9 +6,7 @@ import pytest
 
 from tests.support.certificates import Authority, Pair
 from trouped.api.auth import jwt_tokens
-from trouped.base.start_error import StartError
 from trouped.cli import health
-from trouped.proxy import endpoints
 from trouped.proxy.grpc import server
 
 
@@ -31,12 +29,6 @@ def test_client_certificate_of_the_health_check(pair: Pair) -> None:
     assert health._unverified_context(str(pair.cert), str(pair.key))
     with pytest.raises(OSError, match="found a certificate rather than a key"):
         health._unverified_context(str(pair.cert), None)
-
-
-def test_ca_file_of_srv_discovery(pair: Pair) -> None:
-    endpoints._check_ca_file(str(pair.cert))
-    with pytest.raises(StartError, match="no certificate can be read"):
-        endpoints._check_ca_file(str(pair.key))
 
 
 def test_client_certificate_of_the_grpc_proxy(pair: Pair) -> None:

@@ -49,8 +49,14 @@ def refusal(file: str, words: str = "") -> str:
         (f"{CLIENT_TLS}{CA}  allowed-cn: [a]", "client-transport-security.allowed-cn"),
         (f"{CLIENT_TLS}{CA}client-crl-file: crl", "client-crl-file"),
         (f"{CLIENT_TLS}ClientTLSInfo: {{ClientCertAuth: true}}", "ClientTLSInfo.ClientCertAuth"),
-        ("client-transport-security.auto-tls: true", "client-transport-security.auto-tls"),
-        ("client_transport_security: {cert-file: c}", "client_transport_security.cert-file"),
+        (
+            CLIENT_TLS + "client-transport-security.key-file: x",
+            "client-transport-security.key-file",
+        ),
+        (
+            CLIENT_TLS + "client_transport_security: {cert-file: x}",
+            "client_transport_security.cert-file",
+        ),
         (f"{CLIENT_TLS}{CA}peer-tls: {{trusted-ca-file: ca}}", "peer-tls.trusted-ca-file"),
         (f"{PEER_TLS}  peer-client-cert-auth: y", "peer-transport-security.peer-client-cert-auth"),
         (f"{PEER_TLS}{CA}peer-cert-allowed-cn: a", "peer-cert-allowed-cn"),
@@ -101,12 +107,9 @@ def test_an_ignored_flag_or_variable_is_refused(file: str, word: str) -> None:
     [
         ("--client-cert-auth", "an https URL in listen-client-urls"),
         ("ETCD_TRUSTED_CA_FILE=ca", "an https URL in listen-client-urls"),
-        ("--cert-file=c --key-file=k", "an https URL in listen-client-urls"),
-        ("--auto-tls", "an https URL in listen-client-urls"),
         (f"{CLIENT_FLAGS} --client-crl-file=crl", "trusted-ca-file"),
         (f"{CLIENT_FLAGS} --client-cert-allowed-hostname=a", "trusted-ca-file"),
         (f"{CLIENT_FLAGS} --peer-trusted-ca-file=ca", "an https URL in listen-peer-urls"),
-        ("--peer-auto-tls", "an https URL in listen-peer-urls"),
         (f"{PEER_FLAGS} --peer-auto-tls --peer-client-cert-auth", "peer-cert-file"),
         (f"{PEER_FLAGS} --peer-cert-file=c --peer-cert-allowed-cn=a", "peer-trusted-ca-file"),
         ("--backup-retention=720h", "backup-url"),
@@ -164,3 +167,118 @@ def test_a_file_that_the_flag_replaces_may_not_ask_for_more_protection() -> None
 
     assert "--config-file replaces other.yaml" in refusal(CLIENT_TLS, variable)
     assert start(CLIENT_TLS + CA, variable).requires_client_certificates
+
+
+@pytest.mark.parametrize(
+    ("file", "words", "warning"),
+    [
+        ("", "--cert-file=c --key-file=k", "ignoring key and cert files"),
+        ("", "--auto-tls", "--auto-tls has no effect"),
+        ("", "--peer-auto-tls", "--peer-auto-tls has no effect"),
+        ("", "--peer-cert-file=c --peer-key-file=k", "--peer-cert-file has no effect"),
+        ("cert-file: c", "", "ignoring unknown keys"),
+    ],
+)
+def test_a_certificate_beside_http_urls_only_warns(file: str, words: str, warning: str) -> None:
+    assert any(warning in text for text, _ in start(file, words).warnings)
+
+
+def test_an_ignored_certificate_is_refused_if_its_url_is_ignored_too() -> None:
+    text = refusal("name: a", "ETCD_CERT_FILE=c ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:1")
+
+    assert text.startswith("ETCD_CERT_FILE has no effect")
+
+
+@pytest.mark.parametrize(
+    ("words", "side"), [(CLIENT_FLAGS, ""), (f"{PEER_FLAGS} --peer-cert-file=c", "peer-")]
+)
+def test_client_cert_auth_needs_a_ca_file(words: str, side: str) -> None:
+    words += f" --{side}client-cert-auth"
+
+    assert f"every CA of the system: set {side}trusted-ca-file" in refusal("", words)
+    start("", f"{words} --{side}trusted-ca-file=ca")
+
+
+def test_one_refusal_names_every_problem() -> None:
+    words = "--peer-trusted-ca-file=ca --client-cert-auth --data-dir=a --data-dir=b ETCD_CA_FILE=c"
+
+    named = [problem.split()[0] for problem in refusal("", words).split("; ")]
+
+    assert named == ["--data-dir", "ETCD_CA_FILE", "client-cert-auth", "peer-trusted-ca-file"]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        f"{CLIENT_FLAGS} --trusted-ca-file=secret --trusted-ca-file=b",
+        f"{CLIENT_FLAGS} --trusted-ca-file=a --client-cert-auth --client-cert-auth=false",
+        "--backup-url=file:///secret --backup-url=",
+        "--auth-token=simple --auth-token=",
+        "--wal-dir=secret --wal-dir=b",
+        "--config-file=secret --config-file=etcd.yaml",
+    ],
+)
+def test_two_values_of_a_protective_flag_are_refused(words: str) -> None:
+    Path("other.yaml").write_text("name: a")
+
+    text = refusal("", words.replace("etcd.yaml", "other.yaml"))
+
+    assert (
+        text
+        == f"{words.split()[-1].partition('=')[0]} is given twice, with different values: keep one"
+    )
+
+
+def test_equal_values_and_harmless_flags_may_be_repeated() -> None:
+    start("", "--data-dir=a --data-dir=a --enable-faults=1 --enable-faults --name=a --name=b")
+
+
+@pytest.mark.parametrize(
+    ("file", "words", "name"),
+    [
+        ("name: a", "ETCD_INITIAL_CLUSTER_STATE=existing", "ETCD_INITIAL_CLUSTER_STATE"),
+        ("name: a", "--initial-cluster=a=http://a:1,b=http://b:1", "--initial-cluster"),
+        ("initial_cluster_state: existing", "", "initial_cluster_state"),
+        ("name: a", "ETCD_FOLLOW=a:1", "ETCD_FOLLOW"),
+        ("", "TROUPED_FOLLOW=a:1", "TROUPED_FOLLOW"),
+        (
+            "",
+            "--initial-cluster-state=existing --initial-cluster-state=new",
+            "initial-cluster-state",
+        ),
+    ],
+)
+@pytest.mark.parametrize("data", ["member/db/CURRENT", "member/wal/0.wal"])
+def test_only_a_member_without_data_needs_its_cluster_settings(file, words, name, data) -> None:
+    file, words = (f"{file}\ndata-dir: d", words) if file else ("", f"{words} --data-dir=d")
+    assert refusal(file, words).startswith(f"{name} has no effect")
+
+    Path("d", data).parent.mkdir(parents=True)
+    Path("d", data).touch()
+    start(file, words)
+
+
+def test_ignored_cluster_settings_that_equal_the_files_are_harmless() -> None:
+    cluster = "default=http://localhost:2380"
+    words = f"ETCD_INITIAL_CLUSTER={cluster} ETCD_INITIAL_CLUSTER_STATE=new ETCD_FOLLOW="
+
+    start(f"initial-cluster: {cluster}", words)
+
+
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("data-dir: d\N{NO-BREAK SPACE}", "no-break space (U+00A0)"),
+        ("\N{NO-BREAK SPACE} data-dir: d", "no-break space (U+00A0)"),
+        ("data-dir:\N{NARROW NO-BREAK SPACE}d", "narrow no-break space (U+202F)"),
+        ("data-dir: 'd\N{ZERO WIDTH SPACE}'", "zero width space (U+200B)"),
+    ],
+)
+def test_an_invisible_character_is_named_with_its_line(line: str, named: str) -> None:
+    assert f"etcd.yaml, line 2: remove the {named}" in refusal(f"name: a\n{line}\n")
+
+
+def test_a_no_break_space_may_be_in_a_comment_or_escaped() -> None:
+    config = start('#\N{NO-BREAK SPACE}\ndata-dir: "d\\u00a0"  # a\N{NO-BREAK SPACE}b')
+
+    assert config.data_dir == "d\N{NO-BREAK SPACE}"
