@@ -199,3 +199,18 @@ def test_status_page_lists_keys(member: TlsMember, proxy: tuple[str, str]) -> No
         browser.open(f"{proxy[1]}/debug/actors#keys")
 
         browser.until("document.getElementById('key-list')?.textContent.includes('behind-a-proxy')")
+
+
+@pytest.mark.skipif(chromium() is None, reason="needs Chromium")
+@pytest.mark.parametrize("proxy", ["nginx"], indirect=True)
+def test_status_page_names_the_remedy_if_its_origin_is_refused(proxy: tuple[str, str]) -> None:
+    """Without TLS, browsers vouch only for localhost that a request is same-origin."""
+    origin = proxy[1].replace("127.0.0.1", "status.example")
+    remedy = json.dumps(f'add "{origin}" to --cors')
+
+    with Browser() as browser:
+        browser.open(f"{origin}/debug/actors")
+        browser.until("document.body.innerText.includes('raft-node')")
+
+        browser.open(f"{origin}/debug/actors#keys")
+        browser.until(f"document.body.innerText.includes({remedy})")

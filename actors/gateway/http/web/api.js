@@ -59,7 +59,10 @@ export const fetchJson = async (path, options, milliseconds) => {
   const controller = new AbortController(), timer = setTimeout(() => controller.abort(), milliseconds);
   try {
     const answer = await request(path, { signal: controller.signal, ...options });
-    const found = await answer.text().then(parseJson).catch(error => { if (controller.signal.aborted || answer.ok) throw error; return {}; });
+    const text = await answer.text();
+    // The port itself refuses a foreign Origin or Host, in plain text that names the remedy.
+    if ([403, 421].includes(answer.status) && !text.startsWith("{")) throw new Error(text);
+    const found = await Promise.resolve(text).then(parseJson).catch(error => { if (answer.ok) throw error; return {}; });
     if (!answer.ok) throw Object.assign(new Error(found.error || answer.statusText), { status: answer.status });
     if ((session.locked || session.keysOnly) && !options.headers?.Authorization) throw new Error("signed out");
     return found;

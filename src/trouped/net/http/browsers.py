@@ -26,6 +26,8 @@ _CORS: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
 )
 _NO_CORS_PREFIX: Final = "/debug/actors"
+_PAGE_FILE: Final = re.compile(r"/debug/actors/web/[\w-]+\.\w+")
+"""The status page's own files. They hold no data, and the page needs them to show a refusal."""
 _READ_BY_GET: Final = ("/v2/", "/debug/")
 """The routes with data that a same-origin GET, which has no `Origin`, can read."""
 _KEY_BROWSER: Final = "/v3/page/"
@@ -69,7 +71,7 @@ class BrowserPolicy:
         self, headers: Mapping[str, str], path: str, peer: str, *, is_secure: bool
     ) -> Response | None:
         """Return the response that refuses a request, or None. Header names are in lower case."""
-        origin = headers.get("origin")
+        origin = None if _PAGE_FILE.fullmatch(path) else headers.get("origin")
         is_unlisted = origin is not None and not self._origins & {origin, ANY}
         if is_unlisted and not _is_same_origin(headers):
             quoted = json.dumps(origin)
