@@ -84,6 +84,13 @@ def encode_checkpoints(term: int, checkpoints: Sequence[tuple[int, int, int]]) -
     return data
 
 
+def is_reset(op: int, data: bytes) -> bool:
+    """Return whether a request only clears checkpoints."""
+    return op == Op.LEASE_CHECKPOINT and not any(
+        seconds for *_, seconds in msgpack.unpackb(data)[1]
+    )
+
+
 class Leases:
     """Applies lease requests to a store, and collects the resulting events for the lessor."""
 

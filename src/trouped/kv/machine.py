@@ -50,7 +50,7 @@ from trouped.kv.errors import (
     RESPONSE_TOO_LARGE,
     EtcdError,
 )
-from trouped.kv.lease_ops import LEASE_OPS, Leases
+from trouped.kv.lease_ops import LEASE_OPS, Leases, is_reset
 from trouped.kv.migration.apply import Migration
 from trouped.kv.response_size import (
     BODY_BYTES_MAX,
@@ -523,7 +523,7 @@ class Machine:
         if op not in _ALARMED_OPS:
             return
         kinds = {kind for _, kind in self._state.alarms}
-        if AlarmType.CORRUPT in kinds:
+        if AlarmType.CORRUPT in kinds and not is_reset(op, data):  # renewals wait for resets
             raise EtcdError(CORRUPT)
         if AlarmType.NOSPACE in kinds and (
             op in (Op.PUT, Op.LEASE_GRANT)

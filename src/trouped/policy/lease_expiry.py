@@ -362,7 +362,8 @@ class Lessor:
         """Return the checkpoints (remaining TTLs) that should now be proposed to Raft.
 
         Each is (lease id, index of the Raft entry that granted the lease, seconds left). A value of
-        0 seconds clears the lease's stored checkpoint; these items come first in the list.
+        0 seconds clears the lease's stored checkpoint. Such resets are returned alone, because a
+        CORRUPT alarm lets nothing else pass.
         """
         found: list[tuple[int, int, int]] = []
         for lease_id, again in self._resets.items():
@@ -370,10 +371,9 @@ class Lessor:
                 self._resets[lease_id] = now + RETRY_NS
                 found.append((lease_id, self.clocks[lease_id].granted_index, 0))
         heap = self._checkpoints
-        if not heap or now < max(heap[0][0], self._next_checkpoints_at):
+        if found or not heap or now < max(heap[0][0], self._next_checkpoints_at):
             return found
-        reset_count = len(found)
-        for _ in range(CHECKPOINTS_MAX - reset_count):
+        for _ in range(CHECKPOINTS_MAX):
             if not heap or heap[0][0] > now:
                 break
             when, lease_id = heapq.heappop(heap)
@@ -385,7 +385,7 @@ class Lessor:
                 clock.remaining_ttl = -(-left // SECOND_NS)  # now, so it cannot follow a renewal
                 found.append((lease_id, clock.granted_index, clock.remaining_ttl))
             self._schedule_checkpoint(clock, now)
-        if len(found) > reset_count:
+        if found:
             self._next_checkpoints_at = now + SECOND_NS
         return found
 

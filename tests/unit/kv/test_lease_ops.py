@@ -213,6 +213,17 @@ def test_a_checkpoint_is_stored_and_reset_under_the_same_fence(driver: MemoryDri
     assert driver.store.lease(1).remaining_ttl == 0
 
 
+def test_corrupt_alarm_refuses_a_checkpoint_but_not_its_reset(driver: MemoryDriver) -> None:
+    index, term = grant(driver, 1, ttl=100), driver.term
+    lessor_proposes(driver, Op.LEASE_CHECKPOINT, encode_checkpoints(term, [(1, index, 40)]))
+    driver.propose(AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=AlarmType.CORRUPT))
+
+    lessor_proposes(driver, Op.LEASE_CHECKPOINT, encode_checkpoints(term, [(1, index, 30)]))
+    assert driver.store.lease(1).remaining_ttl == 40
+    lessor_proposes(driver, Op.LEASE_CHECKPOINT, encode_checkpoints(term, [(1, index, 0)]))
+    assert driver.store.lease(1).remaining_ttl == 0
+
+
 def test_lease_events_are_reported_once_and_dropped_on_rollback(driver: MemoryDriver) -> None:
     first = grant(driver, 1)
     driver.propose(LeaseRevokeRequest(ID=1))
