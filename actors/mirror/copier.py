@@ -14,7 +14,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.mirror.snapshot import History, downloaded
+from trouped.actors.mirror.snapshot import History, downloaded, may_have_v2_keys
 from trouped.actors.mirror.steps import Steps
 from trouped.actors.source.client import Source
 from trouped.actors.source.connection import CALL_SECONDS, PROBE_KEY, DivergedError, SourceError
@@ -58,7 +58,6 @@ V2_KEYS: Final = (
     "the source has v2 keys, which a live migration would lose; move it with `troupectl snapshot "
     "save` and `troupectl snapshot restore` instead, or delete those keys"
 )
-_ETCDS_BUCKET: Final = b"cluster"  # trouped's snapshots lack it
 _ID: Final = attrgetter("id")
 
 
@@ -98,7 +97,7 @@ class Copier:
         self._response_bytes_max = response_bytes_max
         self._unfinished: list[Row] = []  # of a revision that the next fragment may continue
         self._silence_seconds_max = SILENCE_SECONDS
-        self._has_v2_keys = self._is_etcd = False  # as the last snapshot has shown
+        self._has_v2_keys = False  # as the last snapshot has shown
         self._leases_lock = asyncio.Lock()
         self._unchecked_leases: list[int] = []
         self._replayed_leases: set[int] = set()  # those that a replay asked about during a poll
@@ -205,13 +204,13 @@ class Copier:
         )
 
     def _refuse_v2_keys(self, file: BoltFile) -> None:
-        self._has_v2_keys, self._is_etcd = has_v2_keys(file), _ETCDS_BUCKET in file.buckets
+        self._has_v2_keys = has_v2_keys(file)
         if self._has_v2_keys:
             raise SourceError(V2_KEYS)
 
     async def check_v2_keys(self) -> None:
         """Raise SourceError if the source has gained v2 keys. Only trouped's snapshots show any."""
-        if not self._is_etcd:
+        if await may_have_v2_keys(self._source):
             async with self._users_lock, downloaded(self._source, self._file) as file:
                 self._refuse_v2_keys(file)
 

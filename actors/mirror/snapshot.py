@@ -15,6 +15,7 @@ from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, compact_revision, decode_changes
+from trouped.storage.bolt.v2 import START_BYTES, V2
 from trouped.storage.db.bump import RESTORED_REVISION_MAX
 from trouped.storage.fs.failures import raise_if_io_error
 
@@ -40,6 +41,21 @@ async def downloaded(source: Source, path: Path) -> AsyncIterator[BoltFile]:
         raise SourceError(f"cannot use the source's snapshot: {reason}") from None
     finally:
         path.unlink(missing_ok=True)
+
+
+async def may_have_v2_keys(source: Source) -> bool:
+    """Return whether the source has ever had v2 keys, from a snapshot's start. Raises CallError."""
+    start = b""
+    parts = await source.open("Maintenance/Snapshot", SnapshotRequest(), needs_history=False)
+    with closing(parts):
+        try:
+            while len(start) < START_BYTES and (
+                part := await asyncio.wait_for(parts.next(), SILENCE_SECONDS)
+            ):
+                start += parse(SnapshotResponse, part).blob
+        except TimeoutError:
+            raise SourceError("the source's snapshot has stalled") from None
+    return V2 in start[:START_BYTES]
 
 
 def _check_sha(path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import COUNTER_MAX, Entry
-from trouped.storage.bolt.writer import Bucket
+from trouped.storage.bolt.writer import PAGE_BYTES, ROOT_PAGE, Bucket
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.db.zero_tails import checked_value
@@ -19,6 +19,8 @@ lazy from trouped.kv.v2.node import Node
 lazy from trouped.storage.db.v2_tree import TreeReads, tree_rows
 
 V2: Final = b"troupedV2"
+START_BYTES: Final = (ROOT_PAGE + 1) * PAGE_BYTES
+"""The start of a backup that trouped has written names all its buckets."""
 _INDEX: Final = b"\0"
 _FIELDS: Final = Struct(">?qqq")
 """Precedes a node's value: whether it is a directory, its two indexes, and its expiry."""

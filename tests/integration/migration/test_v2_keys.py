@@ -32,3 +32,19 @@ def test_v2_keys_stop_the_copy_and_the_promotion_until_they_are_deleted(tmp_path
             assert target.report("promote")["phase"] == "promoted"
         finally:
             target.stop()
+
+
+def test_promotion_downloads_no_snapshot_of_a_source_that_never_had_v2_keys(tmp_path):
+    with Cluster(tmp_path / "source", 1) as source:
+        (giver,) = source.members
+        with source.client(giver) as client:
+            for number in range(30):
+                client.put(b"key%d" % number, bytes([number]) * 1_000_000)
+        target = Target(tmp_path, source)
+        try:
+            target.start()
+
+            assert target.report("promote")["phase"] == "promoted"
+            assert giver.log.count("successfully sent database snapshot") == 1
+        finally:
+            target.stop()
