@@ -53,7 +53,7 @@ class FlagValues:
     texts: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """The values of the flags as they were typed, without those that a later one has replaced."""
     unread: list[Unread] = field(default_factory=list)
-    replaced: list[Unread] = field(default_factory=list)
+    replaced: list[str] = field(default_factory=list)
     """The flags whose value a later, different one has replaced."""
     warnings: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     notes: list[tuple[str, dict[str, object]]] = field(default_factory=list)
@@ -67,9 +67,8 @@ class FlagValues:
         else:
             before = self.values[flag.name]
             self.values[flag.name] = value = read_value(flag, text, before)
-            if flag.name in self.texts and value != before and not flag.accumulates:
-                reason = "the flag is given again"
-                self.replaced.append(Unread(flag.name, self.texts[flag.name], reason))
+            if any(self.texts.get(flag.name, ())) and value != before and not flag.accumulates:
+                self.replaced.append(flag.name)
         self.explicit.add(flag.name)
         earlier = self.texts.get(flag.name, ()) if flag.accumulates else ()
         self.texts[flag.name] = (*earlier, text)

@@ -114,8 +114,9 @@ _BY_LETTERS: Final = {
 
 def check_protection(config: Config, settings: FlagValues) -> None:
     """Raise ConfigError, with all that must change, if a protective setting has no effect."""
+    may_found = config.initial_cluster_state == "new" and not _has_data(config)
     problems = [
-        *repeat_problems(replaced.name for replaced in settings.replaced),
+        *repeat_problems(settings.replaced, _CLUSTER_FLAGS if may_found else ()),
         *_unread_problems(config, settings),
         *_unmet_needs(config, settings),
     ]
@@ -125,8 +126,7 @@ def check_protection(config: Config, settings: FlagValues) -> None:
 
 def _unread_problems(config: Config, settings: FlagValues) -> Iterator[str]:
     wants_tls = any("https://" in text for unread in settings.unread for text in unread.texts)
-    replaced = [one for one in settings.replaced if one.name in _CLUSTER_FLAGS]
-    for unread in (*settings.unread, *replaced):
+    for unread in settings.unread:
         if not ((flag := _meant(unread.name)) and _asks(unread, flag, config)):
             continue
         need = _NEEDS.get(flag.name)
@@ -186,6 +186,8 @@ def _is_in_effect(unread: Unread, flag: Flag, config: Config, settings: FlagValu
     if flag.name == "data-dir":
         default = os.path.abspath(config.data_dir)
         return bool(used) or all(os.path.abspath(text) == default for text in unread.texts)
+    if flag.name == "initial-cluster":
+        used = config.initial_cluster_text
     have = _items(map(str, used if isinstance(used, tuple) else (used,)))
     return bool(have) and _items(unread.texts) <= have
 

@@ -1,6 +1,6 @@
 """Finds flags that are given twice, where the dropped value may be what protects a server."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from trouped.base.settings import SETTINGS
@@ -20,7 +20,19 @@ def _protects(name: str) -> bool:
     return is_in_section or name.startswith(_PREFIXES) or name in _OTHERS
 
 
-def repeat_problems(names: Iterable[str]) -> Iterator[str]:
-    """Yield a refusal for each protective flag among those that were given different values."""
-    for name in filter(_protects, dict.fromkeys(names)):
-        yield f"--{name} is given twice, with different values: keep one"
+def repeat_problems(names: Iterable[str], also: Container[str] = ()) -> Iterator[str]:
+    """Yield a refusal for each of the repeated flags that is protective, or is in `also`."""
+    for name in dict.fromkeys(names):
+        if _protects(name) or name in also:
+            yield f"--{name} is given twice, with different values: keep one"
+
+
+def without_overridden(words: Sequence[str]) -> list[str]:
+    """Drop each `--flag=value` that a later word overrides, for tools that have default flags."""
+    names = [word.partition("=")[0].lstrip("-") for word in words]
+    single = {name for name in names if name in SETTINGS and not SETTINGS[name].accumulates}
+    return [
+        word
+        for index, (word, name) in enumerate(zip(words, names, strict=True))
+        if not ("=" in word and name in single and name in names[index + 1 :])
+    ]

@@ -80,7 +80,7 @@ def read_yaml(data: bytes, *, merges_first: bool = False) -> yaml.Node | None:
 
 def _refuse_invisible_characters(text: str) -> None:
     """Text from a web page may have them. They would make another key or path look the same."""
-    for number, line in enumerate(text.split("\n"), 1):
+    for number, line in enumerate(text.splitlines(), 1):
         for character in "" if line.isascii() else re.split(r"(?:^|[ \t])#", line, maxsplit=1)[0]:
             if unicodedata.category(character) in ("Zs", "Cf") and character not in _HARMLESS:
                 name = f"{unicodedata.name(character).lower()} (U+{ord(character):04X})"

@@ -8,6 +8,7 @@ from trouped.actors.contracts import Contract
 from trouped.actors.wire import kind
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.load import parse
+from trouped.supervisor.config.repeats import without_overridden
 from trouped.supervisor.isolate import stub_peer
 from trouped.supervisor.isolate.errors import IsolatedActorError, UsageError, check_among
 from trouped.supervisor.spec import ChildSpec
@@ -36,9 +37,7 @@ def configured(name: str, data_dir: Path, flags: Sequence[str], peers: int) -> C
         check_among(name, stub_peer.MESSAGES, "there are no scripted peers for")
         others = (f",m{n}=http://127.0.0.{n}:0" for n in range(2, peers + 2))  # unreachable
         defaults.append(f"--initial-cluster=isolated={ANYWHERE}{''.join(others)}")
-    given = {flag.partition("=")[0] for flag in flags}
-    kept = [flag for flag in defaults if flag.partition("=")[0] not in given]
-    return parse([*kept, *flags], {})
+    return parse(without_overridden([*defaults, *flags]), {})
 
 
 def specs_of(config: Config, actor: str, contract: Contract | None) -> tuple[ChildSpec, ...]:

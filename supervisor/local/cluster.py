@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from trouped.kv.errors import UNHEALTHY
+from trouped.supervisor.config.repeats import without_overridden
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.member import CLASH, READY_SECONDS, LocalMember, MemberError
 from trouped.supervisor.local.ports import free_port
@@ -76,9 +77,7 @@ class LocalClusterMember(LocalMember):
 
     def command(self) -> list[str]:
         """Return the command line that starts this member as part of `initial_cluster`."""
-        return [
-            *self._prefix,
-            self.binary,
+        flags = [
             f"--name={self.name}",
             f"--data-dir={self.data_dir}",
             f"--listen-client-urls={self.url}",
@@ -90,6 +89,7 @@ class LocalClusterMember(LocalMember):
             f"--initial-cluster-state={self.state}",
             *self.flags,
         ]
+        return [*self._prefix, self.binary, *without_overridden(flags)]
 
     def actor(self, name: str, timeout: float = READY_SECONDS) -> int:
         """Return an actor's pid, waiting for its restart if it is not running."""

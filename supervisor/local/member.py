@@ -21,6 +21,7 @@ from typing import Final, Self
 from trouped.base.image import TEMPORARY_DATA
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.storage.fs.presence import is_file, path_exists
+from trouped.supervisor.config.repeats import without_overridden
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.local.ports import free_port
 from trouped.supervisor.local.processes import alive, process_tree, signal_all, title
@@ -114,8 +115,7 @@ class LocalMember(Running):
     def command(self) -> list[str]:
         """Return the command line. It uses only etcd's flags and loopback addresses."""
         peer = f"http://127.0.0.1:{self.peer_port}"
-        return [
-            self.binary,
+        flags = [
             f"--name={self.name}",
             f"--data-dir={self.data_dir}",
             f"--listen-client-urls={self.url}",
@@ -125,6 +125,7 @@ class LocalMember(Running):
             f"--initial-cluster={self.name}={peer}",
             *self.flags,
         ]
+        return [self.binary, *without_overridden(flags)]
 
     def spawn(self) -> subprocess.Popen[bytes]:
         """Start the process without waiting for it to be ready."""

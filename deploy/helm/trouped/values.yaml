@@ -102,11 +102,12 @@ tls:
   clusterDomain: cluster.local
 
 # The members of a new cluster create the user root and enable authentication before they accept a
-# client. After each installation or upgrade, a Job checks that, and does it for a cluster that has
-# had users. It needs the image's etcdctl 3.5 and a quorum; use --no-hooks while there is none.
+# client. In a cluster that has had users, run `etcdctl auth enable` before you turn this on. After
+# each installation or upgrade, a Job logs in as root. It needs the image's etcdctl 3.5 and a quorum;
+# use --no-hooks while there is none.
 # Commands in `kubectl exec` need --user=root or --local.
 auth:
-  # Turning this off changes no user. To open the cluster again, run `etcdctl auth disable`.
+  # Turning this off changes no user. To open the cluster, then run `etcdctl auth disable`.
   enabled: false
   # The Secret with root's password: up to 72 printable ASCII characters without spaces. To change
   # the password, run `etcdctl user passwd root` and update the Secret.
@@ -171,7 +172,8 @@ networkPolicy:
 # How long a terminating pod keeps serving, so that the Service can stop sending it new clients.
 preStopSeconds: 5
 
-# More flags (--flag=value) and variables for the members: docs/reference/flags.md.
+# More flags (--flag=value) and variables for the members: docs/reference/flags.md. A flag replaces
+# the chart's own, except that recipients add up.
 extraArgs: []
 extraEnv: []
 extraVolumes: []

@@ -398,3 +398,13 @@ def test_a_private_key_as_recipient_is_refused_and_not_repeated() -> None:
         render("secrets", "backup.recipients[0]=AGE-SECRET-KEY-1QQQ")
 
     assert "1QQQ" not in str(caught.value)
+
+
+def test_extra_args_replace_the_charts_flags_but_add_recipients() -> None:
+    extra = ["--audit-log=stdout", "--enable-log-rotation=false", "--backup-recipient=other"]
+    values = f"backup.url=s3://a,backup.recipients[0]={RECIPIENT},extraArgs={{{','.join(extra)}}}"
+
+    args = pod_spec(only(render("plain", values), "StatefulSet"))["containers"][0]["args"]
+
+    chosen = [arg for arg in args if arg.startswith(("--audit", "--enable-log", "--backup-recip"))]
+    assert chosen == [f"--backup-recipient={RECIPIENT}", *extra]

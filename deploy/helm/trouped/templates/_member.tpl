@@ -13,8 +13,25 @@ beyond three restarts no pod.
 - --initial-cluster-token={{ .Values.clusterToken | default (printf "%s.%s" $name .Release.Namespace) }}
 {{- end }}
 
-{{/* A member's flags, without extraArgs. */}}
+{{/* A member's flags. extraArgs replace the chart's own, because a member may refuse two values. */}}
 {{- define "trouped.args" -}}
+{{- $replaced := list }}
+{{- range .Values.extraArgs }}
+  {{- $replaced = append $replaced (splitList "=" . | first | printf "- %s") }}
+{{- end }}
+{{- $lines := list }}
+{{- range include "trouped.ownArgs" . | splitList "\n" }}
+  {{- if not (has (splitList "=" . | first) (without $replaced "- --backup-recipient")) }}
+    {{- $lines = append $lines . }}
+  {{- end }}
+{{- end }}
+{{- join "\n" $lines }}
+{{- range .Values.extraArgs }}
+- {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "trouped.ownArgs" -}}
 {{- $client := include "trouped.scheme" .Values.tls.client }}
 {{- $peer := include "trouped.scheme" .Values.tls.peer -}}
 - --name=$(POD_NAME)

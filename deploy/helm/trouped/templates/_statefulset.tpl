@@ -87,9 +87,6 @@ spec:
           {{- end }}
           args:
             {{- include "trouped.args" . | nindent 12 }}
-            {{- range .Values.extraArgs }}
-            - {{ quote . }}
-            {{- end }}
           ports:
             - {name: {{ if .isReplica }}replica-{{ end }}client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

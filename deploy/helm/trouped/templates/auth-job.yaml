@@ -1,6 +1,6 @@
 {{- /*
-Members create root themselves, unless the cluster has had users or the image is older than 0.6.
-This Job covers those cases, and otherwise confirms that authentication is on.
+Members create root themselves, unless the cluster has had users. This Job then does it through a pod
+that has not been replaced yet, if there is one. Otherwise it confirms that authentication is on.
 */}}
 {{- if and .Values.auth.enabled .Values.replicas (not (.Values.recovery).survivor) -}}
 apiVersion: batch/v1

@@ -102,7 +102,7 @@
 {{- end }}
 
 {{- /* A member refuses to start if both a flag and its variable are set. */}}
-{{- range concat (include "trouped.args" . | fromYamlArray) (.Values.extraArgs | default list) }}
+{{- range include "trouped.args" . | fromYamlArray }}
   {{- $flag := splitList "=" . | first }}
   {{- $variable := trimPrefix "--" $flag | replace "-" "_" | upper | printf "ETCD_%s" }}
   {{- range $.Values.extraEnv }}

@@ -7,6 +7,7 @@ import pytest
 from tests.support.supervisor.starting import starting
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.local.member import LocalMember
 
 CLIENT = "listen-client-urls: https://127.0.0.1:1\n"
 PEER = "listen-peer-urls: https://127.0.0.1:2\n"
@@ -215,6 +216,7 @@ def test_one_refusal_names_every_problem() -> None:
         "--backup-url=file:///secret --backup-url=",
         "--auth-token=simple --auth-token=",
         "--wal-dir=secret --wal-dir=b",
+        "--initial-cluster-state=existing --initial-cluster-state=new",
         "--config-file=secret --config-file=etcd.yaml",
     ],
 )
@@ -231,6 +233,17 @@ def test_two_values_of_a_protective_flag_are_refused(words: str) -> None:
 
 def test_equal_values_and_harmless_flags_may_be_repeated() -> None:
     start("", "--data-dir=a --data-dir=a --enable-faults=1 --enable-faults --name=a --name=b")
+    start("", "--data-dir= --data-dir=a")
+    start("", "--initial-cluster-state=new --initial-cluster-state=existing")
+
+
+def test_flags_of_a_local_member_override_its_defaults(tmp_path: Path) -> None:
+    recipients = ["--backup-recipient=a", "--backup-recipient=b"]
+    member = LocalMember(tmp_path, flags=["--data-dir=mine", *recipients])
+
+    words = [word for word in member.command() if word.startswith(("--data-dir", "--backup"))]
+
+    assert words == ["--data-dir=mine", *recipients]
 
 
 @pytest.mark.parametrize(
@@ -241,11 +254,6 @@ def test_equal_values_and_harmless_flags_may_be_repeated() -> None:
         ("initial_cluster_state: existing", "", "initial_cluster_state"),
         ("name: a", "ETCD_FOLLOW=a:1", "ETCD_FOLLOW"),
         ("", "TROUPED_FOLLOW=a:1", "TROUPED_FOLLOW"),
-        (
-            "",
-            "--initial-cluster-state=existing --initial-cluster-state=new",
-            "initial-cluster-state",
-        ),
     ],
 )
 @pytest.mark.parametrize("data", ["member/db/CURRENT", "member/wal/0.wal"])
@@ -263,6 +271,7 @@ def test_ignored_cluster_settings_that_equal_the_files_are_harmless() -> None:
     words = f"ETCD_INITIAL_CLUSTER={cluster} ETCD_INITIAL_CLUSTER_STATE=new ETCD_FOLLOW="
 
     start(f"initial-cluster: {cluster}", words)
+    start("name: a", "ETCD_INITIAL_CLUSTER=a=http://localhost:2380")
 
 
 @pytest.mark.parametrize(
@@ -276,6 +285,10 @@ def test_ignored_cluster_settings_that_equal_the_files_are_harmless() -> None:
 )
 def test_an_invisible_character_is_named_with_its_line(line: str, named: str) -> None:
     assert f"etcd.yaml, line 2: remove the {named}" in refusal(f"name: a\n{line}\n")
+
+
+def test_a_comment_ends_at_a_carriage_return() -> None:
+    assert "line 2: remove the no-break space" in refusal("#\rdata-dir: d\N{NO-BREAK SPACE}\r")
 
 
 def test_a_no_break_space_may_be_in_a_comment_or_escaped() -> None:
