@@ -19,7 +19,7 @@ from tests.support.storage.bolt_file import write
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.policy.lease_expiry import SECOND_NS, Lessor
+from trouped.policy.lease_expiry import CHECKPOINT_NS, SECOND_NS, Lessor
 from trouped.storage.bolt import pages, records
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.hashkv import hash_keys
@@ -136,7 +136,8 @@ def use_database(directory: Path, folder: Path) -> None:
     ):
         clocks.begin(1)
         leases = load_leases(driver.store)
-        list(Lessor(clocks).promote([leases], SECOND_NS, SECOND_NS))
+        lessor = Lessor(clocks, checkpoint_ns=CHECKPOINT_NS)
+        list(lessor.promote([leases], SECOND_NS, SECOND_NS))
         machine = driver.machine
         Managed(driver).ask(pb.AuthRoleAddRequest(name="new"), ("root", machine.auth >> 1))
         for revision in (0, max(1, machine.compact_revision)):

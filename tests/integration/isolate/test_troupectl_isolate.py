@@ -171,7 +171,7 @@ def test_a_script_waits_for_an_hour_in_virtual_time(tmp_path: Path) -> None:
 
     assert code == 0, complaints
     assert having(found, "met") == [{"lease_expire": {"term": 2, "ID": 7, "granted_index": 1}}]
-    assert not having(found, "Propose")
+    assert not any("lease_expire" in str(other) for other in having(found, "Propose"))
 
 
 def test_a_tap_whose_entries_cannot_be_applied_fails(tmp_path: Path) -> None:
