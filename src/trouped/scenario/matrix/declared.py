@@ -76,8 +76,10 @@ DELAYS: Final = {
     Effect.FIVE: ("slow", "suspend", "freeze", *LOST, FSYNC_SLOW),
 }
 """By how much each fault delays them."""
+STALLING: Final = ("slow", "suspend", "freeze", *LOST)
+"""These can replace a leader unknown to its raft node. Its gateways then refuse keep-alives."""
 ELECTING: Final = {
-    "raft-node": ("kill", "crash", "slow", "suspend", "freeze", *LOST),
+    "raft-node": ("kill", "crash", *STALLING),
     "applier": ("slow", "suspend", "freeze"),
 }
 """The faults of the leader that can cause an election."""
@@ -118,6 +120,8 @@ def declared(actor: str, fault: str, subject: str, role: str = SINGLE) -> frozen
 
 def _worst(actor: str, fault: str, subject: str, role: str) -> Effect:
     if Effect.ERRORS in declared(actor, fault, subject):  # the gateway's connections are lost
+        return Effect.ERRORS
+    if (role, actor, subject) == ("leader", "raft-node", "keep-alive") and fault in STALLING:
         return Effect.ERRORS
     is_affected = subject in AFFECTED.get(actor, {}).get(role, ())
     return next((one for one in DELAYS if is_affected and fault in DELAYS[one]), Effect.NONE)
