@@ -12,6 +12,7 @@ from typing import Final
 from benchmarks.clients.unary import CallError, linearizable_range, put
 from benchmarks.servers import procfs
 from benchmarks.servers.children import tied_to_parent
+from trouped.supervisor.config.repeats import without_overridden
 from trouped.supervisor.local.cluster import LocalClusterMember
 from trouped.supervisor.local.member import MemberError
 from trouped.supervisor.local.ports import free_port
@@ -73,7 +74,8 @@ class Member(LocalClusterMember):
 
     def command(self) -> list[str]:
         """Return the command line. In a session of its own, a member does not get Ctrl-C."""
-        return tied_to_parent(["setsid", *self.wrapper, *super().command(), *self.server.extra])
+        command = without_overridden([*super().command(), *self.server.extra])
+        return tied_to_parent(["setsid", *self.wrapper, *command])
 
     def serves(self) -> bool:
         """Return whether the probe that was given to `wait` succeeds."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from benchmarks.servers.members import Server
 from tests.compat.kubernetes import workload
 from tests.compat.kubernetes.control_plane import MARKS, ControlPlane, control_plane, retry
+from trouped.supervisor.config.repeats import without_overridden
 
 pytestmark = MARKS
 
@@ -23,7 +24,7 @@ def start_target(plane: ControlPlane, etcd: Server, pki: Path) -> None:
     for number in range(3):
         command = [moved(word) for word in plane.commands[f"m{number}"]]
         command[command.index(str(etcd.program))] = str(Server.named("trouped").program)
-        plane.commands[f"new{number}"] = [
+        command = [
             *command,
             f"--data-dir={plane.folder}/new{number}",
             f"--initial-cluster={moved(plane.peers())}",
@@ -33,6 +34,7 @@ def start_target(plane: ControlPlane, etcd: Server, pki: Path) -> None:
             f"--follow-cert={pki}/peer.crt",
             f"--follow-key={pki}/peer.key",
         ]
+        plane.commands[f"new{number}"] = without_overridden(command)
         plane.spawn(f"new{number}")
 
 
