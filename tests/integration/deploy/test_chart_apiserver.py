@@ -214,17 +214,17 @@ def test_nothing_replaces_the_generated_certificate(namespace: Namespace) -> Non
     assert namespace.kubectl(*read) == first
 
 
-def test_an_open_release_upgrades_only_once_its_values_say_so(
+def test_an_open_release_upgrades_only_while_its_values_say_so(
     namespace: Namespace, tmp_path: Path
 ) -> None:
     old = released_source(LATEST, tmp_path) / CHART.relative_to(ROOT)
-    upgrade = ("upgrade", "trouped", CHART, "--reuse-values")
-    namespace.helm("install", "trouped", old)
+    upgrade = ("upgrade", "trouped", CHART)
+    namespace.helm("install", "trouped", old, OPEN)
 
     with pytest.raises(ToolError, match="allowEveryone=true"):
-        namespace.helm(*upgrade)
+        namespace.helm(*upgrade, "--reset-values")
 
-    assert "every pod can read" in namespace.helm(*upgrade, OPEN)
+    assert "every pod can read" in namespace.helm(*upgrade, "--reuse-values")
     namespace.helm("rollback", "trouped")
 
 

@@ -51,8 +51,7 @@ def test_no_key_is_lost_in_an_upgrade_or_with_pods_or_a_claim(
         print(f"after {step}: {len(written)} keys, longest pause {pause:.1f} s")  # noqa: T201
 
     old = released_source(LATEST, tmp_path) / CHART.relative_to(ROOT)
-    # The defaults of chart 0.6 request three cores.
-    release.helm("install", "trouped", old, "--set=resources.requests.cpu=100m")
+    release.helm("install", "trouped", old, OPEN)
     release.await_ready(0, 1, 2)
     start_writer(release)
     check("the installation")
