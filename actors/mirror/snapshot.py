@@ -46,7 +46,7 @@ async def downloaded(source: Source, path: Path) -> AsyncIterator[BoltFile]:
 async def may_have_v2_keys(source: Source) -> bool:
     """Return whether the source has ever had v2 keys, from a snapshot's start. Raises CallError."""
     start = b""
-    parts = await source.open("Maintenance/Snapshot", SnapshotRequest(), needs_history=False)
+    parts = await source.open("Maintenance/Snapshot", SnapshotRequest())
     with closing(parts):
         try:
             while len(start) < START_BYTES and (

@@ -58,6 +58,7 @@ def assert_only_revoked_clients_are_cut_off(log, port: int, authority: Authority
         eventually(lambda: not works(revoked), "the other connection is closed")
         assert works(kept)
     eventually(lambda: f"serial {leaked.serial:x} revoked" in log(), "it is logged")
+    assert all("127.0.0.1:" in line for line in log().splitlines() if " revoked" in line)
 
 
 def test_at_a_member(tmp_path):

@@ -79,3 +79,23 @@ def test_status_reports_only_a_problem_that_lasts(
 
     assert (code, capsys.readouterr().err) == ((1, f"Error: {error}\n") if error else (0, ""))
     assert round(loop.now) == waited
+
+
+def test_status_stops_waiting_for_its_comparison_at_a_promotion(monkeypatch):
+    loop, phases = VirtualLoop(), iter(["following"] * 3)
+
+    async def call(client, method, number=0):
+        return {
+            "phase": next(phases, "promoted"),
+            "problem": "",
+            "source_revision": 5,
+            "comparisons_wanted": 0,
+            "comparison": {"number": 0, "revision": 0, "problem": "", "hash": 7},
+        }
+
+    monkeypatch.setattr(follow, "_call", call)
+    monkeypatch.setattr(follow, "time", SimpleNamespace(monotonic=loop.time))
+    monkeypatch.setattr(follow, "with_client", lambda _, work: loop.run_until_complete(work(None)))
+    with closing(loop):
+        assert run(["follow", "status", "-w", "json"]) == 0
+    assert loop.now < 5

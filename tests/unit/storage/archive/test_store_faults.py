@@ -166,6 +166,14 @@ def test_an_outage_that_ends_at_the_last_moment_is_not_damage(states, command, o
     assert command("verify")[:2] == expected
 
 
+def test_an_outage_before_an_objects_first_byte_is_not_damage(states, bucket, outage):
+    name = next(iter(bucket.names(patient_bucket.SNAPSHOTS)))
+    outage(1, 1 << 30, ArchiveError)
+
+    with pytest.raises(patient_bucket.OutageError):
+        list(patient_bucket.PatientBucket(bucket, pytest.fail).read(name))
+
+
 def test_restore_does_not_wait_for_a_download_that_it_does_not_need(states, bucket, tmp_path):
     read, released = bucket.read, Event()
 

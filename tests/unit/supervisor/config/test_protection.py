@@ -184,6 +184,10 @@ def test_a_certificate_beside_http_urls_only_warns(file: str, words: str, warnin
     assert any(warning in text for text, _ in start(file, words).warnings)
 
 
+def test_auto_tls_beside_an_https_url_does_not_warn() -> None:
+    assert not any("auto-tls" in text for text, _ in start("", CLIENT_FLAGS).warnings)
+
+
 def test_an_ignored_certificate_is_refused_if_its_url_is_ignored_too() -> None:
     text = refusal("name: a", "ETCD_CERT_FILE=c ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:1")
 
