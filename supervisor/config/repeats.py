@@ -3,6 +3,7 @@
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
+from trouped.base.flag import Kind
 from trouped.base.settings import SETTINGS
 
 _SECTIONS: Final = ("Security", "Auth", "Unsafe")
@@ -28,11 +29,13 @@ def repeat_problems(names: Iterable[str], also: Container[str] = ()) -> Iterator
 
 
 def without_overridden(words: Sequence[str]) -> list[str]:
-    """Drop each `--flag=value` that a later word overrides, for tools that have default flags."""
+    """Drop each one-word flag that a later word overrides, for tools that have default flags."""
     names = [word.partition("=")[0].lstrip("-") for word in words]
     single = {name for name in names if name in SETTINGS and not SETTINGS[name].accumulates}
     return [
         word
         for index, (word, name) in enumerate(zip(words, names, strict=True))
-        if not ("=" in word and name in single and name in names[index + 1 :])
+        if name not in single
+        or name not in names[index + 1 :]
+        or not ("=" in word or (word.startswith("-") and SETTINGS[name].kind is Kind.BOOL))
     ]

@@ -242,12 +242,12 @@ def test_equal_values_and_harmless_flags_may_be_repeated() -> None:
 
 
 def test_flags_of_a_local_member_override_its_defaults(tmp_path: Path) -> None:
-    recipients = ["--backup-recipient=a", "--backup-recipient=b"]
-    member = LocalMember(tmp_path, flags=["--data-dir=mine", *recipients])
+    kept = ["--data-dir=mine", "--auto-tls=false", "--backup-recipient=a", "--backup-recipient=b"]
+    member = LocalMember(tmp_path, flags=["--auto-tls", *kept])
 
-    words = [word for word in member.command() if word.startswith(("--data-dir", "--backup"))]
+    words = [word for word in member.command() if word.startswith(("--data", "--auto", "--backup"))]
 
-    assert words == ["--data-dir=mine", *recipients]
+    assert words == kept
 
 
 @pytest.mark.parametrize(
