@@ -74,8 +74,7 @@ class Apply:
     The entries are committed, and durable in this member's Raft log. A message without entries
     only lets the applier notice that an earlier one was lost.
 
-    `committed`, the raft node's commit index, is for display. The field `contested` is unused and
-    always false. It is kept so that existing scripts that name it still work.
+    `committed`, the raft node's commit index, is for display.
     """
 
     committed: int
@@ -83,7 +82,6 @@ class Apply:
     terms: list[int]
     types: list[int]
     datas: list[bytes]
-    contested: bool = False
 
 
 @frozen
@@ -100,15 +98,11 @@ class Applied:
 
     `before` holds the store's revision before each of `batches`, which tells the gateway whether
     the batch's first request has written.
-
-    The field `ahead` is unused and always 0. It is kept so that existing scripts that name it still
-    work.
     """
 
     index: int
     revision: int
     batches: list[list[Any]]
-    ahead: int = 0
     rows: list[Any] = field(default_factory=list)
     auth: int = 0
     before: list[int] = field(default_factory=list)

@@ -104,7 +104,7 @@ class Publisher:
             if gateway in answers or feed.gateway.subscribed:
                 own, before = answers.get(gateway) or ([], [])
                 events = feed.admit(rows, previous, revision)
-                applied = Applied(index, revision, own, 0, events, self._auth, before)
+                applied = Applied(index, revision, own, events, self._auth, before)
                 self._actor.send(gateway, applied, sum(len(results) for _, _, results in own))
         if facts:
             self._send_lease_facts(index, facts)

@@ -131,7 +131,7 @@ class Memory:
                 "sequence": self.sequence,
                 "complete_ms": self.complete_ms,
                 "dated": self.dating.recent,
-                "marks": [(mark.position, mark.time_ms) for mark in marks],  # as 0.8 reads them
+                "marks": [(mark.position, mark.time_ms) for mark in marks],
                 "marks_since": [mark.since_ms for mark in marks],
             }
         )

@@ -28,7 +28,7 @@ from trouped.environment import env
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Member
 from trouped.kv.errors import Status
-from trouped.kv.version import MIN_CLUSTER_VERSION, RELEASE
+from trouped.kv.version import MIN_CLUSTER_VERSION, REPLICA_RELEASE
 from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
@@ -97,8 +97,8 @@ class Publisher:
             return
         with self._reader.view() as view:
             members = view.members()
-            version, release = view.cluster_version(), view.release()
-        published = self._is_in(members) and (release >= RELEASE or not publish)
+            version = view.cluster_version()
+        published = self._is_in(members)
         if published and self._awaits_agreement(version):
             return
         if published and (version is not None or len(members) > 1):
@@ -108,9 +108,8 @@ class Publisher:
             self._propose(members)
 
     def _propose(self, members: Sequence[Member]) -> None:
-        """Publish. Until RELEASE is recorded, a peer of 0.8 has another HashKV and no users."""
         is_replica = self._wants_replica(members)
-        data = msgpack.packb((self._member_id, *self._attributes, RELEASE, is_replica))
+        data = msgpack.packb((self._member_id, *self._attributes, REPLICA_RELEASE, is_replica))
         failpoints.hit("beforePublishing")
         self._in_flight = True
         self._proposals.add(Op.MEMBER_ATTRIBUTES, data, Outcome(self._finished))

@@ -28,7 +28,6 @@ class RaftMetric(IntEnum):
     SNAPSHOT_INDEX = 10
     READ_INDEXES = 11
     VOTERS = 12
-    PROPOSALS_PENDING = 13  # unused, but the test kit accepts this name
     PEER_MESSAGES_REFUSED = 20
     HEARTBEATS_LATE = 23
     FSYNC = 32
@@ -43,8 +42,6 @@ class ApplierMetric(IntEnum):
     PUTS = 3
     DELETES = 4
     TXNS = 5
-    DB_BYTES = 7  # unused, like the next, but the test kit accepts these names
-    DB_IN_USE_BYTES = 8
     WAL_FRAMES = 9
     PRUNED_KEYS = 10
     APPLIED_TERM = 12

@@ -58,7 +58,7 @@ class Offer:
     size: int
     checksum: bytes
     payload: bytes
-    can_omit: bool = True  # unused, but it holds the place of a field of release 0.8
+    can_omit: bool = True  # unused, but release 0.9 expects the next field in its place
     has_page_checksums: bool = False
 
 

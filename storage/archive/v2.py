@@ -1,8 +1,7 @@
 """The changes to the v2 API's tree: their journal in a member's database, and their replay.
 
-Release 0.8 archives no v2 keys. It ignores this journal and the field of a batch that holds the
-changes, so both releases can continue each other's archive. Each batch names the tree's index that
-its changes follow, which shows a restore whether any are missing.
+The batches of release 0.8 have no v2 keys. Each later one names the tree's index that its changes
+follow, which shows a restore whether any are missing.
 """
 
 from collections.abc import Sequence

@@ -41,7 +41,6 @@ from trouped.storage.db.queries import NEWEST, Queries, scan_statement
 from trouped.storage.db.schema import signed
 from trouped.storage.db.sessions import load_results
 from trouped.storage.db.store import (
-    RELEASE,
     load_alarms,
     load_auth_rows,
     load_cluster_version,
@@ -50,7 +49,6 @@ from trouped.storage.db.store import (
     load_members,
     load_past,
     load_rehash,
-    meta,
 )
 from trouped.storage.db.table_sums import LEASES, stored_sums
 from trouped.storage.read.piece_cache import KEYS_MIN
@@ -226,10 +224,6 @@ class View:
     def rehash(self) -> Rehash:
         """Return how far the rolling hash has been computed again."""
         return load_rehash(self._queries)
-
-    def release(self) -> int:
-        """Return the feature level that all members support (kv.version.RELEASE)."""
-        return meta(self._queries, RELEASE, 0)
 
     def past(self) -> Past:
         """Return the membership history: removed members and recent change requests."""

@@ -193,7 +193,7 @@ tests:
           - {labels: '{alertname="TroupedBackupFails", job="a"}', value: 1}
           - {labels: '{alertname="TroupedBackupStopped", job="b"}', value: 1}
 
-  - name: snapshots that have stopped, also on release 0.3, and ones that are rare by design
+  - name: snapshots that have stopped, and ones that are rare by design
     interval: 1m
     input_series:
       - {series: 'up{job="trouped", instance="m1"}', values: 1x600}
@@ -202,8 +202,6 @@ tests:
       - {series: 'trouped_backup_snapshot_interval_seconds{job="a", instance="m1"}', values: 3600x180}
       - {series: 'trouped_backup_snapshot_timestamp_seconds{job="a", instance="m2"}', values: 0x180}
       - {series: 'trouped_backup_snapshot_interval_seconds{job="a", instance="m2"}', values: 3600x180}
-      - {series: 'trouped_backup_archiving{job="b", instance="m1"}', values: 1x180}
-      - {series: 'trouped_backup_snapshot_timestamp_seconds{job="b", instance="m1"}', values: 60x180}
       - {series: 'trouped_backup_archiving{job="c", instance="m1"}', values: 1x180}
       - {series: 'trouped_backup_snapshot_timestamp_seconds{job="c", instance="m1"}', values: 60x180}
       - {series: 'trouped_backup_snapshot_interval_seconds{job="c", instance="m1"}', values: 86400x180}
@@ -212,7 +210,6 @@ tests:
         eval_time: 150m
         exp_samples:
           - {labels: '{alertname="TroupedBackupSnapshotOld", job="a"}', value: 1}
-          - {labels: '{alertname="TroupedBackupSnapshotOld", job="b"}', value: 1}
 
   - name: actors that crash, are stuck or are overloaded
     interval: 1m

@@ -42,7 +42,8 @@ class Op(IntEnum):
     MEMBER_ATTRIBUTES = 6
     """msgpack (member id, name, client URLs), as a member publishes them.
 
-    An optional fourth field is the feature level that all members support (kv.version.RELEASE).
+    The fourth and fifth fields are kv.version.REPLICA_RELEASE and whether the member is a read
+    replica. Old Raft logs have a lower level, or lack them.
     """
     CLUSTER_VERSION = 7
     """UTF-8 text such as 3.7.0."""

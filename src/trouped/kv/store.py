@@ -180,7 +180,7 @@ class State:
     alarms: set[tuple[int, int]] = field(default_factory=set)
     sessions: dict[int, Session] = field(default_factory=dict)
     release: int = 0
-    """The feature level that all members support (kv.version.RELEASE)."""
+    """The feature level that a member has last published (kv.version.REPLICA_RELEASE)."""
     auth: int = FRESH
     """The auth revision and enabled flag, as AuthState.packed."""
     downgrade: str = ""
@@ -307,7 +307,7 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_release(self, release: int) -> None:
-        """Save the highest trouped feature level (version.RELEASE) that all members support."""
+        """Save the feature level that a member has published."""
         ...
 
     def save_migration(self, state: bytes) -> None:

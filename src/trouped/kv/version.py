@@ -13,20 +13,22 @@ VERSION: Final = "3.7.1"
 CLUSTER_VERSION: Final = "3.7.0"
 """Cluster and storage version of a fresh cluster: major.minor of VERSION, patch 0."""
 
-RELEASE: Final = 7
+RELEASE: Final = 8
 """The feature level of this release of trouped, independent of the etcd version it reports.
 
-Pings carry it, so that a member can refuse a peer that is too old. Members also record it in the
-state machine, because release 0.8 enables its features only then.
+Pings carry it, so that a member can refuse a peer that is too old. Each release needs its own.
 """
 
 REPLICA_RELEASE: Final = 7
 """The recorded feature level from which the membership has read replicas. Old Raft logs need it."""
 
 OLDEST_PEER_RELEASE: Final = 7
-"""The feature level of the oldest release that can share a cluster with this one."""
+"""The feature level of 0.9, the oldest release that can share a cluster with this one.
+
+The pings of 0.8 are the same, so a member cannot refuse that release.
+"""
 TOO_OLD: Final = (
-    "runs a trouped release before 0.8: upgrade every member to 0.8 first, or stop all members and "
+    "runs a trouped release before 0.9: upgrade every member to 0.9 first, or stop all members and "
     "upgrade them together (docs/operate/upgrade.md#older-releases)"
 )
 """What is said about a peer that is refused for its release."""

@@ -23,7 +23,7 @@ COMMITS: Final = {
 }
 VERSIONS: Final = tuple(COMMITS)
 LATEST: Final = VERSIONS[-1]
-PEERS: Final = VERSIONS[VERSIONS.index("0.8") :]
+PEERS: Final = VERSIONS[VERSIONS.index("0.9") :]
 """The releases that can share a cluster with this one."""
 WITH_BACKUP: Final = VERSIONS[VERSIONS.index("0.3") :]
 """The releases with a sample of a continuous backup."""

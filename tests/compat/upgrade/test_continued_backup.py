@@ -113,16 +113,15 @@ def test_v2_keys_that_an_earlier_release_left_out_get_a_snapshot(released, tmp_p
 
     with of_release(Cluster(tmp_path / "cluster", 1, flags=flags), old) as cluster:
         (member,) = cluster.members
-        for number, binary in enumerate((old, new, old, new)):
+        for number, binary in enumerate((old, new)):
             member.binary = binary
             member.restart()
             with V2Client(member.endpoint) as client:
                 client.put(f"/key{number}", value="kept")
             wait_archived(cluster, bucket, cluster.client(member).put(b"key", b"%d" % number))
-            assert backup(old, "export", folder) == f"key\n{number}\n"
         assert member.terminate(30) == 0
 
     state = restored(bucket, tmp_path)
     assert state == state_of(member.data_dir / "member/db")
-    assert len(state[3][1]) == 4
+    assert len(state[3][1]) == 2
     assert len(list_chains(bucket)) == 1

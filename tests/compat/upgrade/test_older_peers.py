@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.compat.upgrade.releases import COMMITS, PEERS
-from tests.compat.upgrade.rolling_upgrade_setup import of_release, start_as
+from tests.compat.upgrade.rolling_upgrade_setup import of_release
 from tests.support.cluster_faults.managed import MANAGED, exit_code, listed, wipe
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.version import TOO_OLD
@@ -11,11 +10,10 @@ from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-*_, NEWEST_REFUSED = (version for version in COMMITS if version not in PEERS)
+NEWEST_REFUSED = "0.7"  # the pings of 0.8 are those of 0.9
 
 
-@pytest.mark.parametrize("way", ["together", "through the oldest peer"])
-def test_one_upgraded_member_waits_until_all_are_upgraded(released, tmp_path, way):
+def test_one_upgraded_member_waits_until_all_are_upgraded(released, tmp_path):
     with of_release(Cluster(tmp_path), released(NEWEST_REFUSED)) as cluster:
         first, second, _ = cluster.members
         first.terminate()
@@ -27,13 +25,8 @@ def test_one_upgraded_member_waits_until_all_are_upgraded(released, tmp_path, wa
         cluster.wait_for(lambda: cluster.client(second).answer(put).ok, "the others serve")
         assert not cluster.client(first).answer(pb.RangeRequest(key=b"key")).ok
 
-        if way == "together":
-            cluster.stop()
-            of_release(cluster, trouped_binary()).spawn()
-        else:
-            for member in cluster.members:
-                member.terminate(30)
-                start_as(member, released(PEERS[0]))
+        cluster.stop()
+        of_release(cluster, trouped_binary()).spawn()
         cluster.wait_ready()
         assert {cluster.client(member).get(b"key") for member in cluster.members} == {b"kept"}
 

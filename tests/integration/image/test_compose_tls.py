@@ -10,7 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support.image.compose import MEMBERS, Compose
+from tests.support.image.compose import Compose
 from tests.support.image.engine import docker, published
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import distro_binary
@@ -60,31 +60,3 @@ def test_only_clients_and_peers_with_their_certificates_are_served(
         docker("volume", "rm", f"{compose.project}_m3")
         compose.run("up", "--detach", "--no-recreate", "--wait")
         assert ctl("m3", *IDENTITY, "get", "greeting") == "greeting\nhello\n"
-
-
-@pytest.mark.usefixtures("put")
-def test_volumes_with_http_peer_urls_move_to_tls_as_the_manual_says(checkout: Path) -> None:
-    current, used = (checkout / "compose.tls.yaml").read_text(), checkout / "upgraded.yaml"
-    used.write_text(
-        re.sub(r"https(://[\w.]+:2380)", r"http\1", re.sub(r".*--peer-.*\n", "", current))
-    )
-
-    with Compose(checkout, used.name) as compose:
-        compose.run("up", "--detach", "--no-recreate", "--wait")
-        ctl = partial(etcdctl, checkout, compose)
-        assert ctl("m1", *IDENTITY, "put", "kept", "1") == "OK\n"
-
-        used.write_text(current)
-        for name, other in zip(MEMBERS, ("m2", "m1", "m1"), strict=True):
-            (member,) = re.findall(
-                rf"(\w+), started, {name},", ctl(other, *IDENTITY, "member", "list")
-            )
-            update = ("member", "update", member, f"--peer-urls=https://{name}:2380")
-            assert "updated" in ctl(other, *IDENTITY, *update)
-            compose.run("up", "--detach", "--wait", name)
-
-        assert [ctl(name, *IDENTITY, "get", "kept") for name in MEMBERS] == ["kept\n1\n"] * 3
-        eventually(
-            lambda: all("plaintext is refused" in compose.log(name) for name in MEMBERS),
-            "all members refuse plaintext",
-        )

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import grpc
 import pytest
 
+from tests.compat.upgrade.releases import LATEST
 from tests.support import netns, volumes
 from tests.support.certificates import Authority
 from tests.support.cgroups import new_cgroup
@@ -674,12 +675,12 @@ def other_flag(lab: Lab) -> Steps:
     victim.restart()
 
 
-@case("a member restarts with release 0.8", Kind.RELEASES_DIFFER)
+@case("a member restarts with the previous release", Kind.RELEASES_DIFFER)
 def other_release(lab: Lab) -> Steps:
-    old, victim = lab.released("0.8"), lab.cluster().followers()[0]
+    old, victim = lab.released(LATEST), lab.cluster().followers()[0]
     victim.binary, new = old, victim.binary
     victim.restart()
-    yield victim.name, "0.8"
+    yield victim.name, LATEST
     victim.binary = new
     victim.restart()
 

@@ -195,12 +195,6 @@ def test_renewal_of_a_later_lease_with_the_same_id_is_not_shown(site: Site) -> N
     assert site.explained()["Last renewal"].startswith("not known: ")
 
 
-def test_member_that_is_not_upgraded_is_named_as_such(site: Site) -> None:
-    site.peers = [MemberAnswer("2", "m2", None, "unknown query 'key-history'")]
-
-    assert site.explained()["Incomplete"] == "m2 still runs trouped 0.8"
-
-
 def test_silent_member_may_have_had_a_later_renewal(site: Site) -> None:
     site.peers = [MemberAnswer("2", "m2", None, "no answer")]
     site.renew(110)

@@ -90,7 +90,7 @@ def encode_report(report: JoinReport) -> bytes:
         [(one.id, one.peer_urls) for one in report.removed],
         report.token_digest,
         report.log_end,
-        RELEASE,  # a replica of release 0.8 joins only if it finds this
+        RELEASE,  # see is_too_old
     )
     members = to_peer_members(report.members)
     return MemberAnnouncement(

@@ -3,7 +3,7 @@
 # promtool test rules tests/testdata/alerts.test.yaml, and `make manifest` for the chart's copy.
 groups:
   # The findings of `troupectl doctor`. Every member reports those of the whole cluster. The groups
-  # below overlap with them, but also cover longer periods and members of release 0.3.
+  # below overlap with them, but also cover longer periods.
   - name: trouped-findings
     rules:
       - alert: TroupedFindingCritical
@@ -44,8 +44,7 @@ groups:
           summary: Members have vanished from service discovery, so the other alerts cannot see them.
           description: "{{ $value }} targets are left."
 
-      # Learners and read replicas do not count, and a job of only those has no quorum to lose. Up to
-      # release 0.7, every target is taken for a voter.
+      # Learners and read replicas do not count, and a job of only those has no quorum to lose.
       - alert: TroupedQuorumLost
         expr: >-
           sum without (instance, pod) (up{job=~".*trouped.*"} * trouped_is_voter or up{job=~".*trouped.*"})
@@ -214,10 +213,9 @@ groups:
           description: "{{ $labels.job }} has no leader with --backup-url."
 
       - alert: TroupedBackupSnapshotOld
-        # Release 0.3 does not report its snapshot interval, so the default is assumed for it.
         expr: >-
           time() - trouped_backup_snapshot_timestamp_seconds
-          > 2 * (trouped_backup_snapshot_interval_seconds or 0 * trouped_backup_archiving + 3600)
+          > 2 * trouped_backup_snapshot_interval_seconds
           and trouped_backup_snapshot_timestamp_seconds > 0
         for: 15m
         labels: {severity: warning}

@@ -5,8 +5,8 @@ that sign and verify tokens need synchronised clocks. This module is imported on
 configured.
 
 A token names its user's password hash by a digest, and ends with that hash. Its auth revision would
-not suffice, because a restore takes the cluster's auth revision back. Tokens from etcd and from
-trouped 0.8 have no digest, and are valid only if the record of revocations shows it.
+not suffice, because a restore takes the cluster's auth revision back. Tokens from etcd have no
+digest, and are valid only if the record of revocations shows it.
 """
 
 import json

@@ -17,8 +17,6 @@ ENDS_FORGOTTEN: Final = "members remember only the latest leases that ended sinc
 
 def problem_of(answer: MemberAnswer) -> str:
     """Say why a member's answer is missing."""
-    if answer.problem.startswith("unknown query"):  # the words of 0.8
-        return f"{escaped(answer.name)} still runs trouped 0.8"
     return f"{escaped(answer.name)} has not answered ({escaped(answer.problem)})"
 
 

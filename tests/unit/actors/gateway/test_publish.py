@@ -12,7 +12,13 @@ from trouped.actors.gateway.publish import AGREEMENT_SECONDS, Publisher
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member
 from trouped.kv.errors import TIMEOUT
-from trouped.kv.version import CLUSTER_VERSION, MIN_CLUSTER_VERSION, RELEASE, VERSION, packed
+from trouped.kv.version import (
+    CLUSTER_VERSION,
+    MIN_CLUSTER_VERSION,
+    REPLICA_RELEASE,
+    VERSION,
+    packed,
+)
 
 MEMBER_ID = 7
 URLS = ("http://127.0.0.1:2379",)
@@ -25,7 +31,6 @@ class Database:
         self.name = ""
         self.version: str | None = CLUSTER_VERSION
         self.alone = False
-        self.agreed_release = RELEASE
         self.is_learner = self.is_replica = False
 
     @contextmanager
@@ -39,9 +44,6 @@ class Database:
 
     def cluster_version(self) -> str | None:
         return self.version
-
-    def release(self) -> int:
-        return self.agreed_release
 
 
 class Harness:
@@ -219,19 +221,11 @@ def proposed(harness: Harness) -> list[Any]:
     return [msgpack.unpackb(request)[3:] for batch in harness.sent for request in batch.requests]
 
 
-def test_an_upgraded_member_records_its_feature_level(harness: Harness) -> None:
-    harness.database.name, harness.database.agreed_release = "m1", 0
-
-    harness.publisher.start(publish=True)
-
-    assert proposed(harness) == [[RELEASE, False]]
-
-
 @pytest.mark.parametrize(
     ("has_flag", "is_learner", "is_replica", "fields"),
     [
-        pytest.param(True, True, False, [[RELEASE, True]], id="added to a learner"),
-        pytest.param(False, True, True, [[RELEASE, False]], id="dropped from a replica"),
+        pytest.param(True, True, False, [[REPLICA_RELEASE, True]], id="added to a learner"),
+        pytest.param(False, True, True, [[REPLICA_RELEASE, False]], id="dropped from a replica"),
         pytest.param(True, True, True, [], id="kept on a replica"),
         pytest.param(True, False, False, [], id="added to a voter"),
     ],

@@ -83,7 +83,7 @@ def test_each_level_of_detail_adds_to_the_summary():
         (Apply(2, 1, [1, 1], [0, 1], [b"", b"http://a:secret@b"]), "Apply 1-2: change_members"),
         (Apply(1, 1, [1], [0], [b"\xc1"]), "Apply 1: malformed entry"),
         (
-            Applied(5, 3, [], 0, [[1, b"k", 0, 0, 0, 0, b""]]),
+            Applied(5, 3, [], [[1, b"k", 0, 0, 0, 0, b""]]),
             "Applied (index 5, revision 3): del k",
         ),
         (PeerReceived([1], [Lane.SNAPSHOT], [b"secret"]), "PeerReceived: snapshot traffic"),
