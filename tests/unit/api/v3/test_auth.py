@@ -22,6 +22,7 @@ from trouped.kv.errors import (
     NO_PASSWORD_USER,
     PASSWORD_CHECKED_EARLY,
     Code,
+    EtcdError,
 )
 from trouped.net.grpc.rpcs import RPCS
 
@@ -82,6 +83,21 @@ def test_reads_are_linearizable(method: str) -> None:
     harness.ask(method)
 
     assert [serializable for _, _, serializable in harness.backend.reads] == [False]
+
+
+@pytest.mark.parametrize("method", ["RoleAdd", "UserAdd", "AuthDisable"])
+def test_an_error_after_the_permission_check_fails_only_its_call(method: str) -> None:
+    def refuse(*_: object) -> None:
+        raise EtcdError(AUTH_FAILED)
+
+    harness, deferred = Harness(auth=2), []
+    harness.backend.soon, harness.backend.propose_if = deferred.append, refuse
+    harness.ask(method)
+
+    (step,) = deferred
+    step()
+
+    assert harness.caller.outcomes == [(AUTH_FAILED.code, AUTH_FAILED.text)]
 
 
 def test_only_a_passwords_hash_is_proposed() -> None:

@@ -9,6 +9,7 @@ import apsw
 import pytest
 
 from tests.support.storage.bolt_file import Buckets, rows, written
+from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, LEAF, BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -94,6 +95,18 @@ def test_no_field_of_a_change_leaks_into_the_next() -> None:
     decoded = decode_changes([*encode_changes(changes), (revision_key(9), b"")])
 
     assert list(decoded) == [*changes, (9 << 24, b"", 0, 1, 0, b"")]
+
+
+def test_no_message_keeps_the_values_of_many_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A protobuf message frees its old values only when it is dropped."""
+    made = []
+    monkeypatch.setattr(
+        "trouped.storage.bolt.records.KeyValue", lambda: made.append(KeyValue()) or made[-1]
+    )
+
+    entries = list(encode_changes((n << 24, b"k", 2, 1, 0, bytes(1000)) for n in range(1000)))
+
+    assert 10 < len(entries) / len(made) < 100
 
 
 def test_the_hash_of_an_empty_store_is_etcds(tmp_path: Path) -> None:
