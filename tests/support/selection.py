@@ -15,7 +15,7 @@ SAMPLE: Final = (
     "tests/sim/test_scenarios.py",
     "tests/integration/durability/test_kill.py",
     "tests/integration/cluster_faults/test_serving.py",
-    "tests/integration/actor_faults/test_kill_each_actor.py",
+    "tests/integration/actor_faults/test_frozen_actors.py",
     "tests/integration/durability/test_quarantine.py",
     "tests/integration/isolate/test_isolated.py",
     "tests/compat/differential/test_json.py",

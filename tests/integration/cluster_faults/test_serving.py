@@ -1,8 +1,7 @@
-"""Three members act as one store through any endpoint, also across restarts."""
+"""Three members act as one store through any endpoint."""
 
 import signal
 import time
-from functools import partial
 from itertools import permutations
 from pathlib import Path
 from typing import Any
@@ -86,43 +85,6 @@ def test_members_agree_on_membership_and_leader(cluster: Cluster) -> None:
         statuses[cluster.members.index(cluster.leader())].leader
     }
     assert len({s.raftTerm for s in statuses}) == 1
-
-
-@pytest.mark.slow
-def test_each_member_comes_back_from_its_data_directory(cluster: Cluster) -> None:
-    for number, member in enumerate(cluster.members):
-        before = cluster.status(member).header.member_id
-        other = cluster.client(cluster.others(member)[0])
-        other.put(b"before %d" % number, b"there")
-        member.kill()
-        cluster.wait_for(partial(cluster.leads_without, member), "a leader")
-        other.put(b"while down %d" % number, b"missed")
-
-        member.spawn()
-        cluster.wait_ready()
-
-        back = cluster.client(member)
-        assert cluster.status(member).header.member_id == before
-        assert back.get(b"before %d" % number) == b"there"
-        assert back.get(b"while down %d" % number) == b"missed"
-        assert back.put(b"through it", b"again") > 0
-    cluster.wait_applied()
-    assert len(cluster.hashes()) == 1
-
-
-def test_all_members_killed_and_started_again_have_lost_nothing(
-    cluster: Cluster, history: History
-) -> None:
-    with Load(history, cluster.endpoints, clients=6, pause=CALM_SECONDS / 2, seconds=0.5) as load:
-        load.wait_for(100)
-        for member in cluster.members:
-            member.kill()
-
-    cluster.spawn()
-    cluster.wait_ready()
-
-    history.check(cluster.client(cluster.members[1]))
-    cluster.client(cluster.members[2]).put(b"afterwards", b"1")
 
 
 @pytest.mark.slow

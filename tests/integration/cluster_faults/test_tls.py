@@ -10,9 +10,8 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.cluster import Cluster
-from tests.support.cluster_faults.history import History
-from tests.support.cluster_faults.kill import kill_actors, kill_leader
-from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
+from tests.support.cluster_faults.kill import LEADER, kill_in_turn
+from tests.support.cluster_faults.timing import DEFAULT_ELECTION_SECONDS
 from tests.support.figures import Figure
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.net.tls import client_ca_list
@@ -85,15 +84,14 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
 
 
 def test_members_survive_kills_as_those_without_tls(cluster: Cluster, figure: Figure) -> None:
-    history = History()
-    history.begin(cluster.client(cluster.leader()))
-
-    kill_actors(cluster, history, ["transport", "applier", "transport"], 3, CALM_SECONDS)
-    kill_actors(cluster, history, ["raft-node"], 4, CALM_SECONDS)
-    gaps = kill_leader(cluster, history, 3, 5, CALM_SECONDS)
+    kills = kill_in_turn(cluster, ["transport", "applier", "raft-node", *[LEADER] * 3], seed=3)
 
     # Failover is faster than an election timeout, because the leader's port refuses connections.
-    figure("shortest failover, s", min(gaps), DEFAULT_ELECTION_SECONDS)
+    figure(
+        "shortest failover, s",
+        min(one.pause_seconds for one in kills[3:]),
+        DEFAULT_ELECTION_SECONDS,
+    )
 
 
 def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(

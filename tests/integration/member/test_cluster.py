@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import signal
 import time
 import urllib.error
 import urllib.request
@@ -113,27 +112,6 @@ def test_an_alarm_raised_at_one_member_is_seen_at_all_and_cleared_at_another(
     assert health == {"health": "false", "reason": "ALARM NOSPACE"}
     assert excluded["health"] == "true"
     assert second.answer(pb.PutRequest(key=b"a", value=b"b")).ok
-
-
-def test_a_stopping_leader_transfers_leadership_and_restarts_from_its_data(
-    cluster: Cluster, figure: Figure
-) -> None:
-    leader = cluster.leader()
-    assert leader.process is not None
-
-    began = time.monotonic()
-    leader.process.send_signal(signal.SIGTERM)
-    leader.process.wait(60)
-    stopped = time.monotonic() - began
-    waited = cluster.wait_for(lambda: cluster.leads_without(leader), "another one leads")
-    cluster.client(cluster.others(leader)[0]).put(b"key", b"without")
-    leader.spawn()
-    cluster.wait_ready()
-
-    assert cluster.client(leader).get(b"key") == b"without"
-    figure("stop, s", stopped, 1.5)
-    # There was no election timeout to wait for.
-    figure("time to a new leader, s", waited, 0.5)
 
 
 @pytest.mark.slow

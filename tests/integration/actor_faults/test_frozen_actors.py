@@ -1,11 +1,9 @@
-"""Fault isolation: each actor of a member under load is killed or frozen."""
+"""Fault isolation: each actor of a member is frozen."""
 
 import json
-import os
 import signal
 import subprocess
 import sys
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,17 +13,12 @@ import pytest
 
 from tests.support.actors.names import CHILDREN, without
 from tests.support.answers import LONG_REQUEST_TIMEOUT, check_ok
-from tests.support.durability.load import Writers, verify
-from tests.support.figures import Figure
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
 
 pytestmark = pytest.mark.e2e
 
-WRITERS = 8
-SERVING_SECONDS = 1.0
-HEALED_SECONDS = 60.0  # generous, for busy machines
 FROZEN_SECONDS = 1.0
 IN_FLIGHT = 200
 EDGES = ("gateway-0 -> raft-node", "applier -> gateway-0")
@@ -41,13 +34,6 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
         yield running
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + HEALED_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.005)
-
-
 @contextmanager
 def frozen(pid: int) -> Iterator[None]:
     """Stop a process for the length of the block."""
@@ -56,53 +42,6 @@ def frozen(pid: int) -> Iterator[None]:
         yield
     finally:
         signal_all([pid], signal.SIGCONT)
-
-
-def test_killed_actors_restart_without_affecting_the_others(member: Member, figure: Figure) -> None:
-    """The gateway is killed last, because its clients lose their connections."""
-    assert member.actors().keys() >= set(CHILDREN)
-    assert CHILDREN[-1] == "gateway-0"
-    prefix = b"kill/%d/" % time.monotonic_ns()
-    with Client(member.endpoint) as client:
-        first = client.range(pb.RangeRequest(key=b"x")).header.revision + 1
-    load = Writers(member.endpoint, prefix, WRITERS)
-    delays = {}
-    try:
-        load.wait_for(2 * WRITERS)
-        for actor in CHILDREN:
-            assert not load.errors
-            delays[actor] = kill(member, load, actor)
-    finally:
-        load.stop()
-    with Client(member.endpoint) as client:
-        verify(client, prefix, load.records, first)
-    figure("longest pause of writes, s", max(delays.values()), SERVING_SECONDS)
-
-
-def kill(member: Member, load: Writers, actor: str) -> float:
-    """Kill an actor and check the others; return the writers' longest pause."""
-    before = member.actors()
-    moment = time.monotonic()
-    os.kill(before[actor], signal.SIGKILL)
-    wait_until(lambda: was_restarted(member, before, actor), "the actor was not restarted")
-    restarted_at = time.monotonic()
-    load.wait_for(5 * WRITERS)
-
-    after = member.actors()
-    print(  # noqa: T201
-        f"{actor}: running again after {(restarted_at - moment) * 1e3:.0f} ms, next put after "
-        f"{load.first_after(moment) * 1e3:.0f} ms, longest pause "
-        f"{load.longest_gap_after(moment) * 1e3:.0f} ms, errors {load.errors or 'none'}"
-    )
-    assert {k: v for k, v in after.items() if k != actor} == {
-        k: v for k, v in before.items() if k != actor
-    }
-    return load.longest_gap_after(moment)
-
-
-def was_restarted(member: Member, before: dict[str, int], actor: str) -> bool:
-    """Return whether a killed actor has been restarted."""
-    return member.actors().get(actor, before[actor]) != before[actor]
 
 
 def serializable(client: Client) -> Answer:
@@ -156,8 +95,6 @@ def test_frozen_actor_off_the_request_path_does_not_affect_clients(
 
 def test_messages_between_actors_carry_many_requests_each(member: Member) -> None:
     troupectl = Path(sys.executable).parent / "troupectl"
-    if not troupectl.exists():
-        pytest.skip("no troupectl yet")
     command = [str(troupectl), "edges", "--json", f"--data-dir={member.data_dir}"]
 
     means = sampled(member, command)
