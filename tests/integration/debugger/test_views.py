@@ -71,10 +71,12 @@ def test_calls_are_a_gateways_input(three, leader):
     for _ in range(200):
         three.client(leader).get(b"key", serializable=True)
 
-    eventually(lambda: view.sample("gateway-0").reads >= before.reads + 200, "they are published")
-    after = view.sample("gateway-0")
-    assert after.handled - before.handled >= 200
-    assert after.call.since(before.call).count >= 200
+    def is_published():  # a sample may fall between the updates of two counters
+        after = view.sample("gateway-0")
+        calls = after.call.since(before.call).count
+        return min(after.reads - before.reads, after.handled - before.handled, calls) >= 200
+
+    eventually(is_published, "they are published")
 
 
 @pytest.mark.slow
