@@ -15,6 +15,7 @@ RECORDED: Final = Path(__file__).parents[2] / "testdata" / "json" / "etcd-3.7.1.
 _OWN: Final = re.compile(
     r'"(cluster_id|member_id|raft_term|leader|dbSize|dbSizeInUse|raftIndex|raftAppliedIndex|raftTerm|'
     r'hash|name|ID|token|storageVersion)":("[^"]*"|\d+)|"(peerURLs|clientURLs)":\[[^]]*\]'
+    r'|"version":"3\.7\.\d+"'
 )
 _LEFT: Final = re.compile(r'"TTL":"\d+"(?=, ?"grantedTTL")')  # changes every second
 # The position in etcd's parse errors, which trouped omits.

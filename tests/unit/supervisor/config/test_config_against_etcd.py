@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.supervisor.config_settings_as_etcd import cases
-from trouped.kv.version import VERSION
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
@@ -116,7 +115,7 @@ def is_of_our_version() -> bool:
     if ETCD is None:
         return False
     done = subprocess.run([ETCD, "--version"], capture_output=True, text=True, check=False)
-    return done.stdout.startswith(f"etcd Version: {VERSION}\n")
+    return done.stdout.startswith("etcd Version: 3.7.")
 
 
 @pytest.mark.e2e
@@ -124,7 +123,7 @@ def is_of_our_version() -> bool:
 @pytest.mark.parametrize("name", ["files.jsonl", "command-lines.jsonl"])
 def test_recorded_errors_match_etcd(name: str, tmp_path: Path) -> None:
     if not is_of_our_version():
-        pytest.skip(f"needs etcd {VERSION} in PATH")
+        pytest.skip("needs etcd 3.7 in ETCD_3_7")
     file = tmp_path / "etcd.conf.yml"
     wrong = []
 
@@ -164,7 +163,7 @@ host-whitelist: b,a
 @pytest.mark.slow
 def test_a_file_with_odd_spellings_means_the_same_to_etcd(tmp_path: Path) -> None:
     if not is_of_our_version():
-        pytest.skip(f"needs etcd {VERSION} in PATH")
+        pytest.skip("needs etcd 3.7 in ETCD_3_7")
     file = tmp_path / "etcd.conf.yml"
     file.write_text(ODD.format(folder=tmp_path / "d"))
     command = [str(ETCD), f"--config-file={file}"]
@@ -179,6 +178,7 @@ def test_a_file_with_odd_spellings_means_the_same_to_etcd(tmp_path: Path) -> Non
     # etcd logs the bound ports and a parsed duration, where trouped logs the flag's text.
     logged_differently = {"listen-peer-urls", "listen-client-urls", "auto-compaction-retention"}
     logged_differently |= {"cors", "initial-cluster-token"}  # closed by default; hidden
+    logged_differently.add("etcd-version")  # any patch release will do
     both = ours.keys() & theirs.keys() - logged_differently
     assert theirs["name"] == "10:20"
     assert {key: ours[key] for key in both} == {key: theirs[key] for key in both}
