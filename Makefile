@@ -2,7 +2,7 @@ PYTHON ?= python3
 HELM ?= helm
 BUILDERS ?= docker podman
 
-.PHONY: install test quick long slow verify soak lint format proto flags-page messages-page sim mutants dist
+.PHONY: install test quick long slow verify search soak lint format proto flags-page messages-page sim mutants dist
 
 install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
@@ -16,11 +16,14 @@ quick:          ## the fast tests that start no process: about a minute
 long:           ## the other tests that are not slow; CI runs them too
 	$(PYTHON) -m pytest -m "long and not slow"
 
-slow:           ## the tests of `verify` in one serial run, with all their rounds
+slow:           ## all slow tests in one serial run, with all their rounds: many hours
 	$(PYTHON) -m pytest -m slow -s
 
-verify:         ## the release check: every slow test, with fresh seeds; SUITES='a b' repeats some, EFFORT=1 in full
-	$(PYTHON) -m tests.verify $(if $(EFFORT),--effort $(EFFORT)) $(SUITES)
+verify:         ## the release check, with fixed seeds: at most 45 minutes; SUITES='a b' selects
+	$(PYTHON) -m tests.verify $(SUITES)
+
+search:         ## fresh seeds for MINUTES=60; SUITES='floods simulation' selects
+	$(PYTHON) -m tests.verify.search $(if $(MINUTES),--minutes $(MINUTES)) $(SUITES)
 
 soak:           ## three members under load and faults for MINUTES=90
 	$(PYTHON) -m tests.soak $(if $(MINUTES),--minutes $(MINUTES))

@@ -46,7 +46,6 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     pluginmanager.import_plugin("tests.support.figures")
     pluginmanager.import_plugin("tests.support.forbidden_log_lines")
     pluginmanager.import_plugin("tests.support.process_warnings")
-    pluginmanager.import_plugin("tests.support.effort")
     pluginmanager.import_plugin("tests.support.repeating")
     pluginmanager.register(selection)
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")

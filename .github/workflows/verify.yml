@@ -1,4 +1,4 @@
-name: Verify
+name: Verify and search
 
 on:
   schedule:
@@ -11,7 +11,7 @@ permissions:
 jobs:
   verify:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 330
     steps:
       - uses: actions/checkout@v4
         with:
@@ -40,15 +40,18 @@ jobs:
       - name: Start Kubernetes
         run: sudo kind create cluster --name trouped --wait 5m
       # As root, for network namespaces, mounts and cgroups.
-      - name: Verify
+      - name: Verify and search
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
           sudo env "PATH=$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" \
-            CI=true TROUPED_TEST_KIND=trouped "ETCD_3_7=$RUNNER_TEMP/etcd" make verify
+            CI=true TROUPED_TEST_KIND=trouped "ETCD_3_7=$RUNNER_TEMP/etcd" \
+            make --keep-going verify search MINUTES=240
       - if: failure()
-        run: sudo chown -R "$USER" build/verify
+        run: sudo chown -R "$USER" build
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: verify
-          path: build/verify
+          name: logs
+          path: |
+            build/verify
+            build/search

@@ -1,10 +1,11 @@
-"""A short run of every fuzz target, with the same inputs each time."""
+"""A short run of every fuzz target with fixed inputs, and a longer one with fresh ones."""
 
 from typing import Final
 
 import pytest
 
 from tests.fuzz.harness import TARGETS, execute, random_input
+from tests.support import effort, seeds
 
 pytestmark = pytest.mark.thorough
 
@@ -30,7 +31,17 @@ INPUTS: Final = {
 
 @pytest.mark.parametrize("target", TARGETS)
 def test_seeded_inputs_find_nothing(target: str) -> None:
-    for seed in range(INPUTS[target]):
+    try_inputs(target, range(INPUTS[target]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", TARGETS)
+def test_fresh_inputs_find_nothing(target: str) -> None:
+    try_inputs(target, seeds.fresh(effort.scaled(100 * INPUTS[target])))
+
+
+def try_inputs(target: str, input_seeds: range) -> None:
+    for seed in input_seeds:
         try:
             execute(target, random_input(seed))
         except BaseException as error:

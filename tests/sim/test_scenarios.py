@@ -6,16 +6,16 @@ import pytest
 
 from tests.sim.runs import Run, Runner
 from tests.sim.scenarios.catalog import CI_SEEDS, SCENARIOS
-from tests.support import effort, seeds
+from tests.support import seeds
 
 pytestmark = pytest.mark.e2e
-QUICK = ("general", "elections", "learner-first", "dispute")
+QUICK = ("elections", "learner-first", "dispute")
 """The default suite runs the first seed of these."""
 SEARCHED_SEEDS_MAX = 200
 
 
 def fresh_seeds(scenario: str) -> range:
-    return seeds.fresh(effort.scaled(10 * SCENARIOS[scenario].seeds))
+    return seeds.fresh(SCENARIOS[scenario].seeds)
 
 
 @pytest.fixture(scope="module")
@@ -51,8 +51,6 @@ def test_the_seeds_of_ci_pass(run, scenario, seed):
     ("scenario", "seed"), [(one, seed) for one in SCENARIOS for seed in fresh_seeds(one)]
 )
 def test_fresh_seeds_pass(run, scenario, seed):
-    """Each seed is a test, because the release check takes a long silence for a hang."""
-    effort.record(1, "seeds")
     run(scenario, seed)
 
 

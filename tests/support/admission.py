@@ -49,10 +49,12 @@ def _admit(marker: Path) -> None:
 
 
 @contextmanager
-def _turn(*, is_alone: bool) -> Iterator[None]:
+def turn(test: pytest.Item, folder: Path) -> Iterator[None]:
+    """Run a test beside those of the other processes that share `folder`, or else between them."""
+    is_alone = test.get_closest_marker("alone") is not None
     with ExitStack() as files:
-        turnstile = files.enter_context((Path(__file__).parent / "__init__.py").open())
-        running = files.enter_context(Path(__file__).open())
+        turnstile = files.enter_context((folder / "turnstile").open("w"))
+        running = files.enter_context((folder / "tests").open("w"))
         fcntl.flock(turnstile, fcntl.LOCK_EX)  # keeps new tests out while an `alone` test waits
         fcntl.flock(running, fcntl.LOCK_EX if is_alone else fcntl.LOCK_SH)
         fcntl.flock(turnstile, fcntl.LOCK_UN)
@@ -75,7 +77,7 @@ def pytest_runtest_protocol(
     if told["has_whole_modules"] and item.get_closest_marker("e2e") and not marker.exists():
         _admit(marker)
     try:
-        with _turn(is_alone=item.get_closest_marker("alone") is not None):
+        with turn(item, marker.parent):
             return (yield)
     finally:
         if nextitem is None or nextitem.path != item.path:

@@ -1,4 +1,4 @@
-"""Divides seeded test cases among the default suite, CI and `make verify`."""
+"""Divides seeded test cases among the default suite, CI and the slow tests."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -18,8 +18,8 @@ def some(seeds: Sequence[int], count: int) -> list[Any]:
 
 
 def tiered(default: int, ci: int, total: int) -> list[Any]:
-    """Return seeds from 0, of which the default suite, CI and `make verify` run ever more."""
-    rest = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(ci, total)]
+    """Return fixed seeds for the default suite and CI, and then fresh ones for the search."""
+    rest = [pytest.param(seed, marks=pytest.mark.slow) for seed in fresh(total)[ci:]]
     return [*some(range(ci), default), *rest]
 
 

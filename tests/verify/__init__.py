@@ -1,1 +1,1 @@
-"""The release check, `make verify`: a shortened form of every slow suite, and one table."""
+"""The slow tests' two commands: the release check (`__main__.py`) and the search (`search.py`)."""

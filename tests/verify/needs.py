@@ -1,4 +1,4 @@
-"""Names what the suites need and this machine lacks, before an hour is spent without it."""
+"""Names what the suites need and this machine lacks, before time is spent without it."""
 
 import os
 import shutil
@@ -44,7 +44,7 @@ def missing() -> Iterator[str]:
     if find_spec("boto3") is None:
         yield "the development tools: make install"
     if not shutil.which(os.environ.get("ETCD_3_7", "")):
-        yield "etcd 3.7.1: set ETCD_3_7 to the path of its binary, which has its etcdctl beside it"
+        yield "etcd 3.7: set ETCD_3_7 to the path of its binary, which has its etcdctl beside it"
     if os.geteuid():
         yield "root, for network namespaces, mounts and cgroups"
     if reason := why_no_engine():

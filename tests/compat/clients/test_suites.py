@@ -81,7 +81,6 @@ def test_client_suite_has_the_same_results_as_on_etcd(
 
     assert len(ended) == count, counted(ended)
     assert named(failures(ended)) == failing.keys(), failures(ended)
-    effort.record(count, "clients' own tests")
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -94,7 +93,6 @@ def test_python_etcd_s_own_tests_pass_on_the_v2_api(kind: str, tmp_path: Path) -
     server_bugs = ["test_directory_ttl_update"] if kind == "etcd" else []
     assert len(ended) == 27, counted(ended)
     assert named(failures(ended)) == {*PYTHON_ETCDS_OWN, *server_bugs}, failures(ended)
-    effort.record(len(ended), "clients' own tests")
 
 
 @pytest.mark.parametrize("binary", [None, distro_binary("etcd")], ids=["trouped", "etcd"])

@@ -58,7 +58,7 @@ def test_every_answer_is_etcds(tmp_path: Path, way: Way) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "way"), list(enumerate(WAYS, seeds.FRESH)), ids=str)
 def test_every_answer_is_etcds_in_a_long_run(tmp_path: Path, seed: int, way: Way) -> None:
-    run(tmp_path, way, seed, effort.scaled(REQUESTS_SLOW, "requests"))
+    run(tmp_path, way, seed, effort.scaled(REQUESTS_SLOW))
 
 
 def test_the_same_seed_draws_the_same_requests() -> None:

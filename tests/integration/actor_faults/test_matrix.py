@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import effort
 from tests.support.actors.declared_effects import cluster_summary, is_wrong_at_any_speed, summary
 from tests.support.figures import Figure
 from trouped.cli.troupectl import run
@@ -54,7 +53,6 @@ def changed(**fields: object) -> Cell:
 @pytest.mark.parametrize("role", ROLES)
 def test_every_cell_is_as_declared(role: str, tmp_path: Path, figure: Figure) -> None:
     found = list(measure_all(tmp_path, all_rows(role), role))
-    effort.record(len(found), "faults")
 
     assert [one for one in found if is_wrong_at_any_speed(one)] == []
     figure(
@@ -166,7 +164,7 @@ def test_the_guide_contains_the_declared_effects(written) -> None:
     assert f"<!-- declared -->\n{written()}<!-- /declared -->\n" in guide
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.e2e
 def test_the_command_measures_a_leader_and_a_follower(capsys: pytest.CaptureFixture[str]) -> None:
     code = run(["fault-matrix", "--role=leader,follower", "--actor=gateway-0", "--fault=kill"])

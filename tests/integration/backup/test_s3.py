@@ -116,7 +116,7 @@ def test_restores_equal_the_source_after_kills_throttling_and_an_outage(
             load.archived = restorable_revision(bucket)
             load.wait_for_samples(100)
             destroy(cluster)
-    check_restores(bucket, keys, load, tmp_path, figure, effort.scaled(50, "restores"))
+    check_restores(bucket, keys, load, tmp_path, figure, effort.scaled(50))
     assert proxy.continued_listings
     assert troupectl("backup", "verify", URL, *keys.reader_flags).returncode == 0
     check_damage(bucket, keys, tmp_path / "restored")

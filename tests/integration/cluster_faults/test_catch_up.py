@@ -320,7 +320,7 @@ def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
 def test_after_many_puts_a_follower_catches_up_under_load(
     tmp_path: Path, source: str, figure: Figure
 ) -> None:
-    puts = effort.scaled(200_000, "missed puts", least=40_000)
+    puts = effort.scaled(200_000, least=40_000)
     before, during = effort.scaled(10, least=5), effort.scaled(30, least=10)
     flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
     if source == "snapshot":

@@ -78,7 +78,7 @@ def test_latency_beside_lost_transports(
     with running(leader.endpoint, options) as load:
         time.sleep(CALM_PUTS_SECONDS)
         begun = time.monotonic()
-        for number in range(effort.scaled(100, "faults")):
+        for number in range(effort.scaled(100)):
             # Round-robin, to stay below the supervisor's restart limit.
             victim = cluster.members[number % 3].actor("transport")
             os.kill(victim, signal.SIGSTOP if is_frozen else signal.SIGKILL)

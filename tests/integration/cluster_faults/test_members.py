@@ -96,6 +96,6 @@ def replace_leaders(folder: Path, rounds: int, *, kills: bool) -> float:
 def test_members_are_replaced_again_and_again(
     tmp_path: Path, figure: Figure, *, kills: bool
 ) -> None:
-    pause = replace_leaders(tmp_path, effort.scaled(ROUNDS, "replacements"), kills=kills)
+    pause = replace_leaders(tmp_path, effort.scaled(ROUNDS), kills=kills)
     if not kills:
         figure("longest pause of writes, s", pause, ELECTION_SECONDS)

@@ -104,5 +104,5 @@ def _is_replaced_or_scrubbed(member_dir: Path) -> bool:
 def test_bit_flips_in_each_kind_of_file(tmp_path: Path, seed: int) -> None:
     with Cluster(tmp_path, flags=MANAGED) as cluster:
         flips = Flips(cluster, seed)
-        for number in range(scaled(50, "bit flips")):
+        for number in range(scaled(50)):
             flips.run(TARGETS[(seed + number) % len(TARGETS)])

@@ -147,7 +147,6 @@ def test_many_images_of_longer_runs(tmp_path: Path, image: Path, seed: int) -> N
 
     wrong = list(failures(life, life.disk, life.cuts(IMAGES_SLOW, seed), image))
 
-    effort.record(IMAGES_SLOW, "disk images")
     writes = len(life.truth.writes)
     print(f"{IMAGES_SLOW} images of {writes} writes: {len(wrong)} wrong")  # noqa: T201
     assert missing(life.disk) == {}

@@ -38,6 +38,7 @@ def start_and_read(cluster: Cluster, member: ClusterMember) -> None:
     assert cluster.client(member).answer(READ, 1.0).message is None
 
 
+@pytest.mark.long
 def test_only_a_modified_database_is_verified_before_it_is_served(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:
         (member,) = cluster.members

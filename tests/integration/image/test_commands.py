@@ -188,7 +188,7 @@ def test_no_command_is_left_out() -> None:
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_commands_work_beside_a_large_store(container: str, image: str, options: list[str]) -> None:
-    fill(container, effort.scaled(1000, "MB"))
+    fill(container, effort.scaled(1000))
     neighbour = (*options, f"--network=container:{container}", image, *NEIGHBOUR.split())
 
     check(SCRIPT, "exec", container)

@@ -40,12 +40,15 @@ SENDING_SECONDS: Final = 4.0
 WRITING_SECONDS: Final = 2.0
 TIMEOUT_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 0.05
-FIXED_SEEDS: Final = (7, 17, 28, 276, 384, 2032, 35216194, 44085840, 44085880, 934016826)
+CI_SEEDS: Final = (7, 17)
+GATE_SEEDS: Final = (28, 276, 384, 2032, 35216194, 44085840, 44085880, 934016826)
 """Heavy rounds, across the APIs. A change to the draws gives them other meanings."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", FIXED_SEEDS)
+@pytest.mark.parametrize(
+    "seed", [*CI_SEEDS, *(pytest.param(seed, marks=pytest.mark.slow) for seed in GATE_SEEDS)]
+)
 def test_fixed(tmp_path: Path, seed: int) -> None:
     check_round(tmp_path, draw(seed))
 
@@ -53,7 +56,6 @@ def test_fixed(tmp_path: Path, seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("offset", range(effort.scaled(1000)))
 def test_fresh(tmp_path: Path, offset: int) -> None:
-    effort.record(1, "floods")
     check_round(tmp_path, draw(FRESH + offset))
 
 

@@ -127,7 +127,7 @@ def test_a_replica_becomes_a_voter_only_after_a_start_without_the_flag(tmp_path:
         assert not entry(cluster, replica).isLearner
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_is_recovered_from_a_replica(tmp_path: Path) -> None:
     with voter_and_replica(tmp_path) as (cluster, voter, replica):
         wipe(voter)
@@ -171,7 +171,7 @@ def test_only_a_replica_leaves_by_its_data_directory_and_only_with_a_quorum(tmp_
         assert [one.name for one in listed(cluster, voter)] == [voter.name]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "reason"), [("", "was restored"), ("-new", "cluster IDs")])
 def test_a_replica_of_an_earlier_cluster_says_so(tmp_path: Path, suffix: str, reason: str) -> None:
     snapshot = [Path(sys.executable).parent / "troupectl", "snapshot"]

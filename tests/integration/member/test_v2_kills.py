@@ -3,12 +3,11 @@
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
 
-from tests.support import effort, seeds
+from tests.support import effort
 from tests.support.cluster import Cluster
 from tests.support.cluster_faults.timing import FAST
 from tests.support.figures import Figure
@@ -19,10 +18,10 @@ from trouped.pytest_trouped.cluster import ClusterMember
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-ROUNDS_SLOW = 60
+ROUNDS = 20
 BEHIND_MAX = 500  # events; a watcher more than 1000 events behind cannot resume
 TTL_SECONDS = 1
-LATE_SECONDS = 3.0  # an election, plus the new lessor's startup
+LATE_SECONDS = 5.0  # a start and an election
 
 
 class Workload:
@@ -121,27 +120,12 @@ def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path, figure: Figure) -> None:
-    with (
-        Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
-    ):
-        workload = Workload(cluster)
-
-        workload.kill([cluster.leader()])
-        workload.kill([cluster.followers()[0]])
-
-        late = check(workload, workload.end())
-        figure("delay of an expiry, s", late, LATE_SECONDS)
-
-
-def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
-    rng = Random(seeds.FRESH)
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:
         workload = Workload(cluster)
 
-        for _ in range(effort.scaled(ROUNDS_SLOW, "kills")):
-            victims = rng.choice(([cluster.leader()], cluster.followers()[:1], cluster.members))
-            workload.kill(victims)
+        for _ in range(effort.scaled(ROUNDS)):
+            workload.kill([cluster.leader()])
+            workload.kill(cluster.followers()[:1])
+            workload.kill(cluster.members)
 
-        events = workload.end()
-        check(workload, events)
-        print(f"{len(events)} events, {len(workload.persistent.done)} numbers")  # noqa: T201
+        figure("delay of an expiry, s", check(workload, workload.end()), LATE_SECONDS)

@@ -136,7 +136,6 @@ def test_member_that_has_missed_the_promotion_serves_nothing_from_the_source(tmp
 def test_kill_at_each_step(tmp_path, step, victim):
     keys = effort.scaled(100_000) if victim == "leader" else 1000
     kill_during_promotion(tmp_path, step, victim, keys)
-    effort.record(1, "interrupted promotions")
 
 
 @pytest.mark.slow

@@ -58,7 +58,7 @@ def findings_during(cluster: Cluster, seconds: float) -> list[Report]:
 
 
 def test_varied_load_has_no_warning(cluster: Cluster, figure: Figure) -> None:
-    minutes = effort.scaled(HEALTHY_MINUTES, "minutes of load")
+    minutes = effort.scaled(HEALTHY_MINUTES)
     with mixed_load(cluster.endpoints, VARIED) as done:
         found = findings_during(cluster, 60 * minutes)
 

@@ -182,6 +182,5 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
 def test_long_runs_match_etcd(tmp_path: Path, seed: int) -> None:
     watchers, events = compare(tmp_path, Way("grpc", is_tiny=seed % 2 == 1), seed, 600, 1500)
 
-    effort.record(events, "events")
     assert watchers == 600
     assert events > 20_000

@@ -201,8 +201,6 @@ def rounds(members: Sequence[Member], seconds: float) -> None:
         for position, count in enumerate(one_round(members, seed, ROUND_SECONDS)):
             total[position] += count
     totals = Totals._make(total)
-    effort.record(totals.kills, "kills")
-    effort.record(totals.events, "events")
     print(f"{seed} rounds: {totals}")  # noqa: T201
 
 

@@ -7,7 +7,7 @@ class Listing(NamedTuple):
     location: str
     """The module and the class."""
     seeds: int
-    """How many fresh seeds `make verify` runs."""
+    """Its weight among the fresh seeds of `make search`."""
     events: tuple[str, ...] = ()
     """Events that fresh seeds must reach, so that they cannot pass without testing anything."""
     allows_tiny: bool = True

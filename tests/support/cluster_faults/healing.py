@@ -10,7 +10,7 @@ from tests.support.cluster_faults.timing import ELECTION_SECONDS, percentile
 from tests.support.figures import Figure
 from trouped.pytest_trouped.cluster import Cluster
 
-ROUNDS_SLOW: Final = effort.scaled(20, least=3)
+ROUNDS_SLOW: Final = effort.scaled(20)
 
 
 def whole(cluster: Cluster) -> bool:
@@ -28,6 +28,5 @@ def healed_after(cluster: Cluster, moment: float, probe: Probe) -> float:
 
 
 def report_recoveries(seconds: Sequence[float], figure: Figure) -> None:
-    effort.record(len(seconds), "rounds")
     figure("median recovery, s", percentile(seconds, 50), 2 * ELECTION_SECONDS)
     figure("longest recovery, s", max(seconds), 4 * ELECTION_SECONDS)

@@ -77,7 +77,7 @@ def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -
 @pytest.mark.parametrize("seed", seeds.fresh(3))
 def test_responses_match_a_running_etcd(seed: int, by_certificate: bool) -> None:
     workload = AuthWorkload(seed, by_certificate=by_certificate)
-    requests = effort.scaled(REQUESTS_SLOW, "requests")
+    requests = effort.scaled(REQUESTS_SLOW)
     difference = differ(Pair(None, ETCD, by_certificate=by_certificate), workload, requests)
 
     assert difference is None, f"seed {seed}\n{difference}"

@@ -35,7 +35,6 @@ def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int) -> None:
         while pair.outcome.requests < requests:
             pair.play(workload.episode(EPISODE))
 
-    effort.record(pair.outcome.requests, "requests")
     print(f"seed {seed}: {pair.outcome.requests} requests, {dict(pair.outcome.allowed)}")  # noqa: T201
 
 

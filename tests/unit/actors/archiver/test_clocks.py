@@ -144,9 +144,9 @@ def test_time_at_which_the_archiver_did_not_run_is_reported_as_uncertain(world, 
 
 def test_marks_of_a_long_outage_are_bounded_and_evenly_spread():
     marks = Marks()
-    for tick in range(1, 8 * HOUR // 200):
-        marks.add(Mark(Position(tick, tick), tick * 200))
+    for tick in range(1, 8 * HOUR // SECOND):
+        marks.add(Mark(Position(tick, tick), tick * SECOND))
     times = [0, *(mark.time_ms for mark in marks.after(Position(0, 0)))]
     assert len(times) <= MARKS_MAX + 1
     assert max(map(int.__sub__, times[1:], times, strict=False)) < 10 * SECOND
-    assert times[-1] - times[-100] == 99 * 200
+    assert times[-1] - times[-100] == 99 * SECOND

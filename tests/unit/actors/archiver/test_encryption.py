@@ -19,6 +19,8 @@ from trouped.storage.archive.segment import list_sequences, read_segment, segmen
 from trouped.storage.archive.set_aside import list_objections
 from trouped.storage.archive.snapshots import list_snapshots
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def world(tmp_path):

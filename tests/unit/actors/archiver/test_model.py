@@ -7,7 +7,7 @@ from tests.support.backup.mutants import MUTANTS
 from tests.support.seeds import tiered
 
 pytestmark = pytest.mark.thorough
-SEEDS = tiered(2, 5, 10)
+SEEDS = tiered(2, 3, 8)
 
 
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])

@@ -10,6 +10,8 @@ from trouped.kv.batch import Op
 from trouped.storage.archive.catalog import list_chains
 from trouped.storage.archive.errors import NameTakenError
 
+pytestmark = pytest.mark.thorough
+
 LONGEST_WAIT_SECONDS = COPY_CLAIM_MS // SECOND + 3
 
 

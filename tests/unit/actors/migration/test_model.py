@@ -24,7 +24,7 @@ ONCE_FAILED = (137, 192)
 
 @pytest.mark.parametrize(
     "seed",
-    [*tiered(4, 25, 50), *ONCE_FAILED],
+    [*tiered(4, 12, 40), *ONCE_FAILED],
 )
 def test_bad_day(tmp_path, seed):
     run(tmp_path, seed, mistakes.bad_day)

@@ -21,6 +21,8 @@ from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.status import status_of
 from trouped.storage.db.bump import bump_revision
 
+pytestmark = pytest.mark.thorough
+
 also_encrypted = pytest.mark.parametrize("keys", ["plain", "encrypted"], indirect=True)
 DAMAGES = {
     "missing": lambda path: path.unlink(),

@@ -19,6 +19,8 @@ from trouped.storage.archive.encryption import encrypt
 from trouped.storage.archive.snapshots import list_snapshots
 from trouped.storage.archive.timeline import format_time
 
+pytestmark = pytest.mark.thorough
+
 
 class Rotation(NamedTuple):
     old: Keys

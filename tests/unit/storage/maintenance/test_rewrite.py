@@ -32,6 +32,8 @@ from trouped.storage.maintenance.rewrite import FAILURES, Rewrite, begin_rewrite
 from trouped.storage.maintenance.vacuum import sizes, vacuum_all
 from trouped.supervisor.startup.defrag import defragment_at_start
 
+pytestmark = pytest.mark.thorough
+
 FILES = OsFiles()
 PADDING = "CREATE TABLE padding AS SELECT zeroblob(100000);"
 PURGE = """

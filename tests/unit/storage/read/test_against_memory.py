@@ -161,7 +161,7 @@ class Stores:
 
 @pytest.mark.parametrize(
     "seed",
-    tiered(5, 20, 40),
+    tiered(5, 10, 40),
 )
 def test_concurrent_scans_agree_with_the_memory_store(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -15,6 +15,8 @@ from trouped.kv.v2.request import V2Request, Verb
 from trouped.storage.db.database import PAGE_BYTES
 from trouped.storage.salvage.report import Fate
 
+pytestmark = pytest.mark.thorough
+
 DATABASE = "member/db/db.0-0"
 
 

@@ -13,7 +13,7 @@ from trouped.storage.db.database import PAGE_BYTES
 from trouped.storage.salvage.report import Fate
 
 pytestmark = pytest.mark.thorough
-SEEDS = tiered(18, 60, 500)
+SEEDS = tiered(18, 36, 500)
 
 
 @pytest.fixture(scope="module")

@@ -252,7 +252,6 @@ def test_many_workloads_and_many_images(tmp_path: Path, seed: int) -> None:
     states = run_load(tmp_path, files, steps=500, seed=1000 + seed, retained_max=seed % 3 * 2)
 
     assert failures(tmp_path, states, images=500) == []
-    effort.record(500, "disk images")
 
 
 def test_second_power_loss_while_opening(tmp_path: Path) -> None:

@@ -1,0 +1,133 @@
+"""Runs slow tests in several pytest processes at once, and collects their results."""
+
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tests.support import effort, repeating
+from tests.verify import plugin
+from tests.verify.suites import ROOT, Suite
+
+LANES: Final = len(os.sched_getaffinity(0)) + 1
+"""The number of processes at once. Tests also wait, so one more than the cores keeps these busy."""
+SILENT_SECONDS_MAX: Final = 1200
+"""A process in which no test ends for this long hangs."""
+TEARDOWN_SECONDS: Final = 60
+NO_TESTS: Final = 5  # pytest's exit code
+
+
+class Job(NamedTuple):
+    suite: Suite
+    tests: Sequence[str]
+    seed: int
+    effort: float
+    folder: Path
+    """A new directory for the output, and for the members' logs of each failed test."""
+    until: float = inf
+    """The time.monotonic() after which no further test begins."""
+
+
+@dataclass
+class Result:
+    seconds: float = 0.0
+    passed: int = 0
+    failures: list[str] = field(default_factory=list)
+    """For each failure, a command that repeats it."""
+    skip_reasons: list[str] = field(default_factory=list)
+
+    def add(self, other: Result) -> None:
+        self.seconds += other.seconds
+        self.passed += other.passed
+        self.failures += other.failures
+        self.skip_reasons += other.skip_reasons
+
+    def __str__(self) -> str:
+        text = f"{self.seconds:5.0f} s {self.passed:5} passed"
+        if self.failures:
+            text += f", {len(self.failures)} FAILED"
+        if self.skip_reasons:
+            reasons = "; ".join(dict.fromkeys(self.skip_reasons))
+            text += f", {len(self.skip_reasons)} SKIPPED ({reasons})"
+        return text
+
+
+class _Run:
+    """The pytest process of one job."""
+
+    def __init__(self, job: Job, lane: int) -> None:
+        self.job = job
+        job.folder.mkdir(parents=True)
+        self._outcomes = job.folder / plugin.OUTCOMES
+        self._outcomes.touch()
+        self._began = time.monotonic()
+        self._progress = 0, self._began  # the size of the outcomes, and when it last grew
+        variables = {repeating.VARIABLE: str(job.seed), effort.VARIABLE: str(job.effort)}
+        selection = ["pytest", "-m", "slow", *job.tests]
+        self._repeat = shlex.join([*map("=".join, variables.items()), *selection])
+        command = [sys.executable, "-m", *selection, "-n0", "-rA", "--showlocals", "--durations=0"]
+        # pytest warns of a plugin that another has imported before it is loaded.
+        command += ["-ptests.support.admission", f"-p{repeating.__name__}", f"-p{plugin.__name__}"]
+        command += [f"--evidence={job.folder}", f"--until={job.until}"]
+        ports = {"PYTEST_XDIST_WORKER": f"gw{lane}", "PYTEST_XDIST_WORKER_COUNT": str(LANES)}
+        with (job.folder / "output.log").open("wb") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            # Linux shares the CPU between sessions, so clusters do not starve the simulation.
+            self._process = subprocess.Popen(
+                command,
+                cwd=ROOT,
+                env=os.environ | variables | ports,
+                start_new_session=True,
+                **streams,
+            )
+
+    def result(self) -> Result | None:
+        """Return the result, or None while the job is running."""
+        is_running = self._process.poll() is None
+        if (size := self._outcomes.stat().st_size) != self._progress[0]:
+            self._progress = size, time.monotonic()
+        if is_running and time.monotonic() < self._progress[1] + SILENT_SECONDS_MAX:
+            return None
+        if is_running:
+            self.stop()
+        passed, failures, skip_reasons = plugin.read_outcomes(self._outcomes)
+        if (code := self._process.wait()) not in (0, NO_TESTS) and not failures:
+            failures.append(f"{self._repeat}  # pytest exited with {code}")
+        return Result(time.monotonic() - self._began, passed, failures, skip_reasons)
+
+    def stop(self) -> None:
+        """Interrupt pytest, so that its fixtures stop their members, and then kill what is left."""
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGINT)
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(TEARDOWN_SECONDS)
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+
+
+def run_all(jobs: Iterable[Job], lanes: int) -> Iterator[tuple[Job, Result]]:
+    """Yield each job when it has ended. The next is drawn only when a lane is free."""
+    waiting, running = iter(jobs), dict[int, _Run]()
+    try:
+        while True:
+            for lane in set(range(lanes)) - set(running):
+                if job := next(waiting, None):
+                    running[lane] = _Run(job, lane)
+            if not running:
+                return
+            time.sleep(0.2)
+            for lane, run in list(running.items()):
+                if result := run.result():
+                    yield running.pop(lane).job, result
+    finally:
+        with ExitStack() as stops:  # `make` forwards a signal, so a second one may interrupt this
+            for run in running.values():
+                stops.callback(run.stop)
