@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from tests.verify.command import FAILED, NOT_VERIFIED, parse, run_suites
-from tests.verify.runs import Job, Result
-from tests.verify.suites import GATE, Suite
+from tests.verify.runs import LANES, Job, Result
+from tests.verify.suites import GATE
 
 SEED: Final = 1
 EFFORT: Final = 0.02
@@ -27,13 +27,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.verify", description=__doc__)
     options = parse(parser, GATE, "verify")
 
-    def jobs_of(suites: list[Suite]) -> Iterator[Job]:
+    def jobs(*, alone: bool) -> Iterator[Job]:
+        suites = (suite for suite in options.suites if suite.alone == alone)
         return (Job(one, one.tests, SEED, EFFORT, options.folder / one.name) for one in suites)
 
     def done(job: Job, result: Result) -> None:
         print(f"{job.suite.name:13}{result}")  # noqa: T201
 
-    return exit_code(run_suites(options.suites, jobs_of, done).values())
+    stages = [jobs(alone=True)], [jobs(alone=False)] * LANES
+    return exit_code(run_suites(options.suites, stages, done).values())
 
 
 if __name__ == "__main__":

@@ -7,13 +7,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from tests.verify import needs
-from tests.verify.runs import LANES, Job, Result, run_all
+from tests.verify.runs import Job, Result, run_all
 from tests.verify.suites import ROOT, Suite
 
 FAILED, NOT_VERIFIED, INTERRUPTED = 1, 3, 130
@@ -38,19 +38,18 @@ def parse(
 
 def run_suites(
     suites: list[Suite],
-    jobs_of: Callable[[list[Suite]], Iterable[Job]],
+    stages: Iterable[list[Iterator[Job]]],
     done: Callable[[Job, Result], None],
 ) -> dict[Suite, Result]:
-    """Run the suites that need the whole machine, and then the others. Print the results."""
+    """Run the lanes of one stage after another, and print the results."""
     # A shell starts background jobs with SIGINT ignored, which pytest would inherit.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     sys.stdout.reconfigure(line_buffering=True)
     began, results = time.monotonic(), {suite: Result() for suite in suites}
     try:
-        for alone, lanes in ((True, 1), (False, LANES)):
-            jobs = jobs_of([suite for suite in suites if suite.alone == alone])
-            with closing(run_all(jobs, lanes)) as ended:
+        for lanes in stages:
+            with closing(run_all(lanes)) as ended:
                 for job, result in ended:
                     results[job.suite].add(result)
                     done(job, result)

@@ -105,6 +105,7 @@ def read_outcomes(path: Path) -> tuple[int, list[str], list[str]]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--evidence", type=Path, help="an existing directory for logs of failures")
+    parser.addoption("--turns", type=Path, help="shared by the processes that `alone` tests pause")
     parser.addoption("--until", type=float, help="begin no test after this time.monotonic()")
 
 
@@ -123,7 +124,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
         cases = list(group)
         tests += cases if until == inf else Random(SEED).sample(cases, len(cases))
     for test, following in pairwise([*tests, None]):
-        with turn(test, session.config.option.evidence.parent):
+        with turn(test, session.config.option.turns):
             test.ihook.pytest_runtest_protocol(item=test, nextitem=following)
         if time.monotonic() >= until:
             break

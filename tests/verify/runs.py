@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -34,6 +34,8 @@ class Job(NamedTuple):
     """A new directory for the output, and for the members' logs of each failed test."""
     until: float = inf
     """The time.monotonic() after which no further test begins."""
+    is_background: bool = False
+    """Whether it gets only the CPU time that a suite which is `alone` leaves idle."""
 
 
 @dataclass
@@ -73,21 +75,20 @@ class _Run:
         variables = {repeating.VARIABLE: str(job.seed), effort.VARIABLE: str(job.effort)}
         selection = ["pytest", "-m", "slow", *job.tests]
         self._repeat = shlex.join([*map("=".join, variables.items()), *selection])
-        command = [sys.executable, "-m", *selection, "-n0", "-rA", "--showlocals", "--durations=0"]
+        command = [*["nice", "-n19"] * job.is_background, sys.executable, "-m", *selection]
+        command += ["-n0", "-rA", "--showlocals", "--durations=0"]
         # pytest warns of a plugin that another has imported before it is loaded.
         command += ["-ptests.support.admission", f"-p{repeating.__name__}", f"-p{plugin.__name__}"]
-        command += [f"--evidence={job.folder}", f"--until={job.until}"]
+        turns = job.folder if job.is_background else job.folder.parent
+        command += [f"--evidence={job.folder}", f"--turns={turns}", f"--until={job.until}"]
         ports = {"PYTEST_XDIST_WORKER": f"gw{lane}", "PYTEST_XDIST_WORKER_COUNT": str(LANES)}
         with (job.folder / "output.log").open("wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            # Linux shares the CPU between sessions, so clusters do not starve the simulation.
-            self._process = subprocess.Popen(
-                command,
-                cwd=ROOT,
-                env=os.environ | variables | ports,
-                start_new_session=True,
-                **streams,
-            )
+            # Linux shares the CPU equally between sessions, and heeds `nice` only within one.
+            is_ranked = job.suite.alone or job.is_background
+            group = {"process_group": 0} if is_ranked else {"start_new_session": True}
+            environ = os.environ | variables | ports
+            self._process = subprocess.Popen(command, cwd=ROOT, env=environ, **streams, **group)
 
     def result(self) -> Result | None:
         """Return the result, or None while the job is running."""
@@ -113,13 +114,13 @@ class _Run:
             os.killpg(self._process.pid, signal.SIGKILL)
 
 
-def run_all(jobs: Iterable[Job], lanes: int) -> Iterator[tuple[Job, Result]]:
-    """Yield each job when it has ended. The next is drawn only when a lane is free."""
-    waiting, running = iter(jobs), dict[int, _Run]()
+def run_all(lanes: Sequence[Iterator[Job]]) -> Iterator[tuple[Job, Result]]:
+    """Yield each job when it has ended. A lane draws its next one only then."""
+    running: dict[int, _Run] = {}
     try:
         while True:
-            for lane in set(range(lanes)) - set(running):
-                if job := next(waiting, None):
+            for lane, jobs in enumerate(lanes):
+                if lane not in running and (job := next(jobs, None)):
                     running[lane] = _Run(job, lane)
             if not running:
                 return

@@ -17,6 +17,8 @@ class Suite:
     """Modules and tests, as pytest takes them."""
     alone: bool = False
     percent: int = 0
+    beside: str = ""
+    """A suite of the search that uses the CPU time which this one leaves idle."""
 
 
 def _read(command: str) -> dict[str, Suite]:
@@ -28,15 +30,15 @@ def _read(command: str) -> dict[str, Suite]:
 
 
 def _with_others(suites: dict[str, Suite]) -> dict[str, Suite]:
-    """Fill the suite `others`, so that every slow test runs at some time."""
-    taken = {test for suite in suites.values() for test in suite.tests}
+    """Add to `others` the modules that no suite names, so that every slow test runs at times."""
+    taken = {test.partition("::")[0] for suite in suites.values() for test in suite.tests}
     modules = [
         str(path.relative_to(ROOT))
         for path in sorted(ROOT.glob("tests/**/test_*.py"))
         if re.search(r"mark\.slow|tiered\(|\breleased\b", path.read_text())
     ]
     others = tuple(module for module in modules if module not in taken)
-    return suites | {"others": replace(suites["others"], tests=others)}
+    return suites | {"others": replace(suites["others"], tests=suites["others"].tests + others)}
 
 
 GATE: Final = _read("gate")

@@ -40,7 +40,7 @@ def sample(tmp_path: Path) -> str:
 
 def run(folder: Path, *tests: str) -> Result:
     job = Job(Suite("sample", "", ()), [*tests, f"--rootdir={ROOT}"], 7, 1, folder / "logs")
-    ((_, result),) = run_all([job], 1)
+    ((_, result),) = run_all([iter([job])])
     return result
 
 
@@ -81,7 +81,8 @@ def test_the_search_shares_its_time_and_goes_on_after_a_failure(tmp_path, monkey
     monkeypatch.setattr("tests.verify.search.time.monotonic", lambda: len(jobs))
     search = Search(suites, 8, tmp_path)
 
-    for job in search.jobs_of(suites):
+    ((lane, *_),) = search.stages()
+    for job in lane:
         jobs.append(job)
         job.folder.mkdir()
         search.done(job, results.get(job.tests[0], Result(passed=1)))

@@ -1,7 +1,7 @@
 """No crowd of clients gets a process killed in 512 MiB, or keeps a modest client from being served.
 
 Each test is one round, which tests/support/flood/rounds.py draws from a seed. To run the round of
-any seed, with TROUPED_TEST_BINARY if it is to flood another release:
+a seed, with TROUPED_TEST_BINARY if it is to flood another release:
 
     TROUPED_TEST_SEED=7 pytest -m '' -s 'tests/integration/member/test_floods.py::test_fresh[0]'
 """
@@ -40,6 +40,7 @@ SENDING_SECONDS: Final = 4.0
 WRITING_SECONDS: Final = 2.0
 TIMEOUT_SECONDS: Final = 20.0
 POLL_SECONDS: Final = 0.05
+STRIDE: Final = 10**9
 CI_SEEDS: Final = (7, 17)
 GATE_SEEDS: Final = (28, 276, 384, 2032, 35216194, 44085840, 44085880, 934016826)
 """Heavy rounds, across the APIs. A change to the draws gives them other meanings."""
@@ -56,7 +57,9 @@ def test_fixed(tmp_path: Path, seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("offset", range(effort.scaled(1000)))
 def test_fresh(tmp_path: Path, offset: int) -> None:
-    check_round(tmp_path, draw(FRESH + offset))
+    """A quarter of the rounds would fit into the memory whole, so they are passed over."""
+    rounds = map(draw, count(FRESH + offset, STRIDE))
+    check_round(tmp_path, next(one for one in rounds if one.bytes_at_stake > MEMORY_BYTES))
 
 
 @pytest.fixture(autouse=True)

@@ -13,8 +13,6 @@ from tests.support.diagnosis.lab import Lab, Report, faults_in, watch
 from tests.support.figures import Figure
 
 FOUND_SECONDS: Final = 15.0
-IN_CI: Final = ("two_killed", "frozen_applier", "hung_disk", "quota_exceeded", "wrong_clock")
-"""The others wait for up to a minute each, mostly for their finding to clear."""
 
 
 @pytest.fixture(autouse=True)
@@ -22,13 +20,10 @@ def relaxed_timeouts() -> None:
     """Keep the real timeouts, because this test is about actors that do not answer."""
 
 
-def marked(name: str) -> object:
-    return pytest.param(name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow)
-
-
 @pytest.mark.slow
+@pytest.mark.alone  # `doctor` would report the load of others
 @pytest.mark.e2e
-@pytest.mark.parametrize("name", [marked(name) for name in CASES])
+@pytest.mark.parametrize("name", CASES)
 def test_first_finding_names_the_fault(
     tmp_path: Path, request: pytest.FixtureRequest, name: str, figure: Figure
 ) -> None:

@@ -20,7 +20,7 @@ from tests.support.figures import Figure
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import Cluster
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.alone]
 HEALTHY_MINUTES: Final = 20
 BUSY_SECONDS: Final = 120
 BUSY_PROCESSES_PER_CORE: Final = 12

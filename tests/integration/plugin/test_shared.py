@@ -298,6 +298,7 @@ def test_small(FIXTURE, number):
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 2])
 @pytest.mark.parametrize("fixture", ["shared_member", "shared_cluster"])
+@pytest.mark.alone
 def test_hundred_small_tests_pass(
     tmp_path: Path, fixture: str, workers: int, figure: Figure
 ) -> None:

@@ -76,6 +76,12 @@ class Round:
         return self.rpc is not None and self.rpc.signature.streams_requests
 
     @property
+    def bytes_at_stake(self) -> int:
+        """Roughly what a server would hold if it kept all requests, and a pair for each."""
+        each = len(self.body) + self.key_bytes + self.value_bytes + 1024
+        return self.connections * self.calls * self.messages * each
+
+    @property
     def stored_keys(self) -> int:
         """How many of the keys exist before the crowd arrives."""
         fitting = STORED_BYTES_MAX // (self.key_bytes + self.value_bytes)
