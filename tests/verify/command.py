@@ -36,6 +36,11 @@ def parse(
     return options
 
 
+def _interrupt(number: int, _: object) -> None:
+    signal.signal(number, signal.SIG_IGN)  # `make` forwards the signal, so it may come twice
+    raise KeyboardInterrupt
+
+
 def run_suites(
     suites: list[Suite],
     stages: Iterable[list[Iterator[Job]]],
@@ -44,7 +49,7 @@ def run_suites(
     """Run the lanes of one stage after another, and print the results."""
     # A shell starts background jobs with SIGINT ignored, which pytest would inherit.
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
+        signal.signal(number, _interrupt)
     sys.stdout.reconfigure(line_buffering=True)
     began, results = time.monotonic(), {suite: Result() for suite in suites}
     try:

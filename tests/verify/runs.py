@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -99,10 +99,13 @@ class _Run:
             return None
         if is_running:
             self.stop()
-        passed, failures, skip_reasons = plugin.read_outcomes(self._outcomes)
-        if (code := self._process.wait()) not in (0, NO_TESTS) and not failures:
-            failures.append(f"{self._repeat}  # pytest exited with {code}")
-        return Result(time.monotonic() - self._began, passed, failures, skip_reasons)
+        result = self.so_far()
+        if (code := self._process.wait()) not in (0, NO_TESTS) and not result.failures:
+            result.failures.append(f"{self._repeat}  # pytest exited with {code}")
+        return result
+
+    def so_far(self) -> Result:
+        return Result(time.monotonic() - self._began, *plugin.read_outcomes(self._outcomes))
 
     def stop(self) -> None:
         """Interrupt pytest, so that its fixtures stop their members, and then kill what is left."""
@@ -115,7 +118,7 @@ class _Run:
 
 
 def run_all(lanes: Sequence[Iterator[Job]]) -> Iterator[tuple[Job, Result]]:
-    """Yield each job when it has ended. A lane draws its next one only then."""
+    """Yield each job when it has ended or is interrupted. Only then does its lane draw another."""
     running: dict[int, _Run] = {}
     try:
         while True:
@@ -128,7 +131,15 @@ def run_all(lanes: Sequence[Iterator[Job]]) -> Iterator[tuple[Job, Result]]:
             for lane, run in list(running.items()):
                 if result := run.result():
                     yield running.pop(lane).job, result
+    except KeyboardInterrupt:
+        _stop_all(running.values())
+        yield from ((run.job, run.so_far()) for run in running.values())
+        raise
     finally:
-        with ExitStack() as stops:  # `make` forwards a signal, so a second one may interrupt this
-            for run in running.values():
-                stops.callback(run.stop)
+        _stop_all(running.values())
+
+
+def _stop_all(runs: Iterable[_Run]) -> None:
+    with ExitStack() as stops:
+        for run in runs:
+            stops.callback(run.stop)
