@@ -13,9 +13,11 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
+from random import Random
 from threading import Event
 from typing import Final
 
@@ -24,7 +26,7 @@ import pytest
 from tests.support import effort
 from tests.support.cgroups import NewCgroup, new_cgroup
 from tests.support.flood.crowd import Crowd
-from tests.support.flood.rounds import CONNECTIONS_MAX, FORM, LEASE, Round, draw
+from tests.support.flood.rounds import CONNECTIONS_MAX, FORM, LEASE, Round, draw, vary
 from tests.support.proxy.process import Proxy
 from tests.support.seeds import FRESH
 from tests.support.supervisor.toys import eventually
@@ -57,8 +59,12 @@ def test_fixed(tmp_path: Path, seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("offset", range(effort.scaled(1000)))
 def test_fresh(tmp_path: Path, offset: int) -> None:
-    """A quarter of the rounds would fit into the memory whole, so they are passed over."""
-    rounds = map(draw, count(FRESH + offset, STRIDE))
+    """Faults cluster, so every second round sends the request of a fixed one with another crowd.
+
+    Rounds that would fit into the memory whole are passed over.
+    """
+    known = draw(Random(FRESH + offset).choice(CI_SEEDS + GATE_SEEDS))
+    rounds = map(partial(vary, known) if offset % 2 else draw, count(FRESH + offset, STRIDE))
     check_round(tmp_path, next(one for one in rounds if one.bytes_at_stake > MEMORY_BYTES))
 
 

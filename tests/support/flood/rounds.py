@@ -10,7 +10,7 @@ Authentication stays disabled, because no drawn user is named root.
 
 import inspect
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any, Final
 from unittest.mock import MagicMock
@@ -117,6 +117,17 @@ def draw(seed: int) -> Round:
         drawn.sends = "promptly"
     drawn.request = re.sub(r"(.)\1{20,}", r"\1...", drawn.request)[:400]
     return drawn
+
+
+def vary(known: Round, seed: int) -> Round:
+    """Return a round with the same request, and another crowd."""
+    random = Random(seed)
+    connections = _amount(random, CONNECTIONS_MAX)
+    calls = 1 if known.api == "websocket" else _amount(random, CALLS_MAX // connections)
+    messages = max(1, min(known.messages, MESSAGES_MAX // (connections * calls)))
+    sends = random.choice(PACES) if len(known.body) >= 1000 else "promptly"
+    crowd = {"connections": connections, "calls": calls, "messages": messages, "sends": sends}
+    return replace(known, **crowd, reads=random.choice(PACES))
 
 
 def _amount(random: Random, most: int) -> int:
