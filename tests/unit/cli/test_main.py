@@ -141,3 +141,12 @@ def test_a_32_bit_python_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
     with pytest.raises(SystemExit, match="needs a 64-bit Python"):
         main()
+
+
+@pytest.mark.e2e
+def test_flags_of_get_that_contradict_each_other_are_refused() -> None:
+    flags = ["--keys-only", "--count-only", "--endpoints=127.0.0.1:1"]
+
+    done = subprocess.run([BIN / "troupectl", "get", "a", *flags], capture_output=True, check=False)
+
+    assert b"cannot be set at the same time" in done.stderr

@@ -26,6 +26,7 @@ def test_auth_state_comes_from_the_database_until_the_applier_has_published_it(
     status = SharedMemberStatus(shm, 0)
     view = SimpleNamespace(auth=enabled, members=list, alarms=list, cluster_version=str)
     view.migration, view.lease_count = MigrationState, int
+    assert not status.cluster_version
 
     status.refresh(SimpleNamespace(sizes=lambda: (0, 0), view=lambda: nullcontext(view)))
     assert status.auth_enabled

@@ -237,6 +237,7 @@ def test_active_peers_and_lowest_version_are_published(pair: Pair, members: list
     assert first.slot(TransportState.lowest_version) == packed(VERSION)
     assert first.slot(TransportMetric.SENT_BYTES) > 0
     assert first.slot(TransportMetric.PEERS + PeerMetric.ID) == 2
+    run(pair, lambda: first.slot(TransportMetric.PEERS + PeerMetric.VERSION) == packed(VERSION))
     assert first.slot(TransportMetric.PEERS + PeerMetric.ACTIVE_SINCE_NS) > 0
     assert first.control.ask("peers", TIMEOUT_SECONDS)["peers"][0]["name"] == "m2"
 

@@ -1,0 +1,2 @@
+peer-transport-security:
+  allowed-cn: []
