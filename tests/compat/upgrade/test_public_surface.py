@@ -107,7 +107,9 @@ def test_documented_fixtures_methods_messages_and_faults(released, version):
     old, new = (found_in(one, r"[\w-]+", SOURCE) for one in (version, None))
 
     assert {"isolated_actor", "kill_actor", "Apply", "fsync-slow"} <= names & old
-    assert names & old - new == set()
+    unreleased = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {version}\n")[0]
+    announced = re.findall(r"[\w-]+", " ".join(re.findall(r"`(.*?)`", unreleased)))
+    assert names & old - new <= set(announced)
 
 
 def test_names_of_metrics_that_a_scrape_may_lack(released, version):
