@@ -6,6 +6,8 @@
 set -euo pipefail
 tree=$1 name=$2 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# Another run would link the same files from conda's cache, which tar takes for a change.
+exec 9<"$0" && flock 9
 umask 022
 mkdir -p "$work"/{etc/apt,srv/apt,usr,var/cache/apt,var/lib/apt/lists} && mkdir -m 1777 "$work/tmp"
 
