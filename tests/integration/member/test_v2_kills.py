@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 ROUNDS = 20
 BEHIND_MAX = 500  # events; a watcher more than 1000 events behind cannot resume
 TTL_SECONDS = 1
-LATE_SECONDS = 5.0  # a start and an election
+LATE_SECONDS = 3.0  # an election, plus the new lessor's startup
 
 
 class Workload:

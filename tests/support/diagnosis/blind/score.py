@@ -143,13 +143,13 @@ def describe(trial: Trial) -> str:
 def summary(trials: Sequence[Trial]) -> tuple[bool, str]:
     """Return whether the trials pass, and their totals.
 
-    Shares are of the harmful trials, of which there must be one. A sample too small for its share
+    Shares are of the harmful trials, which must be at least half. A sample too small for its share
     may have one mistake of that kind.
     """
     count = [mark for trial in trials for mark in marks(trial)].count
     harmful, defects = len(trials) - count("harmless"), sum(bool(one.defect) for one in trials)
     passes = (
-        harmful > 0
+        2 * harmful >= len(trials) > 0
         and not (defects or count("undetected"))
         and count("wrong member") <= max(1, harmful * WRONG_MEMBER_PERCENT // 100)
         and count("wrong cause") <= max(1, harmful * WRONG_CAUSE_PERCENT // 100)
